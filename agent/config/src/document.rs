@@ -25,9 +25,9 @@ pub(crate) use secrets::*;
 pub(crate) use syslog::*;
 
 /// The `apiVersion` of every document this build reads.
-pub(crate) const API_VERSION: &str = "machined/v1";
+pub const API_VERSION: &str = "machined/v1";
 /// The `kind` of the document without secrets.
-pub(crate) const MACHINE_CONFIG: &str = "MachineConfig";
+pub const MACHINE_CONFIG: &str = "MachineConfig";
 /// The `kind` of the document with them.
 pub(crate) const CLUSTER_SECRETS: &str = "ClusterSecrets";
 

@@ -4,36 +4,40 @@ use std::fmt;
 
 /// One way down.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Step {
+pub enum Step {
+    /// To a field of a mapping.
     Key(String),
+    /// To an entry of a list, counted from 0.
     Index(usize),
 }
 
 /// The chain of steps to one value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Path(Vec<Step>);
+pub struct Path(Vec<Step>);
 
 impl Path {
-    pub(crate) fn root() -> Self {
+    /// The document itself.
+    pub fn root() -> Self {
         Self::default()
     }
 
     /// The path of a field below this one.
-    pub(crate) fn key(&self, key: &str) -> Self {
+    pub fn key(&self, key: &str) -> Self {
         self.with(Step::Key(key.to_owned()))
     }
 
     /// The path of an entry of the list at this path.
-    pub(crate) fn index(&self, index: usize) -> Self {
+    pub fn index(&self, index: usize) -> Self {
         self.with(Step::Index(index))
     }
 
-    pub(crate) fn steps(&self) -> &[Step] {
+    /// From the root down.
+    pub fn steps(&self) -> &[Step] {
         &self.0
     }
 
     /// The path itself and everything it is inside of.
-    pub(crate) fn prefixes(&self) -> impl Iterator<Item = Path> + '_ {
+    pub fn prefixes(&self) -> impl Iterator<Item = Path> + '_ {
         (0..=self.0.len()).map(|length| Self(self.0[..length].to_vec()))
     }
 
@@ -72,7 +76,7 @@ fn is_word(key: &str) -> bool {
 }
 
 /// A user's word inside a message: quoted, without control characters, never long.
-pub(crate) fn quote(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     const LONGEST: usize = 60;
     let mut shown: String = text
         .chars()

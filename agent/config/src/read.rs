@@ -138,7 +138,7 @@ pub fn holds_secrets_alone(bytes: &[u8]) -> bool {
 }
 
 /// The text of an input that is not too large.
-pub(crate) fn text(bytes: &[u8]) -> Result<&str, Problems> {
+pub fn text(bytes: &[u8]) -> Result<&str, Problems> {
     if bytes.len() > LARGEST {
         return Err(Problems::whole_input(
             "is larger than 1 MiB",

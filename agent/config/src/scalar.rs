@@ -55,7 +55,7 @@ pub(crate) fn plain(text: &str) -> Option<Value> {
 
 /// A plain scalar as kubeadm and kubelet read it, by YAML 1.1: `yes` and `off` are switches, a leading 0 makes an octal
 /// number, and digits may be apart.
-pub(crate) fn older(text: &str) -> Option<Value> {
+pub fn older(text: &str) -> Option<Value> {
     match text {
         "yes" | "Yes" | "YES" | "on" | "On" | "ON" => return Some(Value::Bool(true)),
         "no" | "No" | "NO" | "off" | "Off" | "OFF" => return Some(Value::Bool(false)),

@@ -3,7 +3,8 @@
 use crate::problem::Fault;
 use crate::yaml::Node;
 
-pub(crate) const OBJECT: &str = "is an object of Kubernetes";
+/// The message for a manifest: no tool's config at all.
+pub const OBJECT: &str = "is an object of Kubernetes";
 const TALOS: &str = "is a Talos machine config";
 
 /// Where settings of other tools are put beside ours.
@@ -130,7 +131,7 @@ const KEYS: [(&[&str], &str, &str); 7] = [
 ];
 
 /// What a document is that is none of ours; none where nothing is known of it.
-pub(crate) fn of(document: &Node) -> Option<Fault> {
+pub fn of(document: &Node) -> Option<Fault> {
     let text = |key| document.get(key).and_then(Node::text);
     let fault = |what: &str, hint: &str| Some(Fault::new(what).hint(hint));
     let version = text("apiVersion").unwrap_or_default();

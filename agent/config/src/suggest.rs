@@ -5,10 +5,7 @@ use serde_json::Value;
 use crate::schema::{definitions, resolve};
 
 /// The candidate a reader probably meant, if one is near enough.
-pub(crate) fn nearest<'c>(
-    word: &str,
-    candidates: impl Iterator<Item = &'c str>,
-) -> Option<&'c str> {
+pub fn nearest<'c>(word: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
     // Edit distance is quadratic; no field is named like this.
     if word.len() > 64 {
         return None;

@@ -6,19 +6,21 @@ use crate::document::API_VERSION;
 use crate::yaml::{Body, Node};
 
 /// A document in the making.
-pub(crate) struct Writer(String);
+pub struct Writer(String);
 
 impl Writer {
-    pub(crate) fn document(kind: &str) -> Self {
+    /// Begins a document of ours of this kind.
+    pub fn document(kind: &str) -> Self {
         Self(format!("apiVersion: {API_VERSION}\nkind: {kind}\n"))
     }
 
-    pub(crate) fn empty() -> Self {
+    /// Begins without a head.
+    pub fn empty() -> Self {
         Self(String::new())
     }
 
     /// A document that was read, each value as it was written.
-    pub(crate) fn node(&mut self, document: &Node) {
+    pub fn node(&mut self, document: &Node) {
         if let Body::Map(entries) = &document.body {
             for (key, node) in entries {
                 self.field(0, key.text.as_deref().unwrap_or_default(), node);
@@ -27,7 +29,7 @@ impl Writer {
     }
 
     /// A key with what was read.
-    pub(crate) fn listed(&mut self, key: &str, node: &Node) {
+    pub fn listed(&mut self, key: &str, node: &Node) {
         self.field(0, key, node);
     }
 
@@ -81,7 +83,8 @@ impl Writer {
         }
     }
 
-    pub(crate) fn finish(self) -> String {
+    /// All that was written.
+    pub fn finish(self) -> String {
         self.0
     }
 
@@ -117,7 +120,7 @@ impl Writer {
     }
 
     /// A key with a value of any shape.
-    pub(crate) fn value(&mut self, indent: usize, key: &str, value: &Value) {
+    pub fn value(&mut self, indent: usize, key: &str, value: &Value) {
         let key = scalar(key);
         match value {
             Value::Object(fields) if !fields.is_empty() => {

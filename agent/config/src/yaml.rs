@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use anchors::Anchors;
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span};
-pub(crate) use node::{Body, Key, Node, Place};
+pub use node::{Body, Key, Node, Place};
 
 use crate::path::Path;
 use crate::problem::Problem;
@@ -40,7 +40,7 @@ pub(crate) fn parse(text: &str, problems: &mut Vec<Problem>) -> Vec<Node> {
 }
 
 /// The same with aliases and merge keys written out.
-pub(crate) fn parse_resolved(text: &str, problems: &mut Vec<Problem>) -> Vec<Node> {
+pub fn parse_resolved(text: &str, problems: &mut Vec<Problem>) -> Vec<Node> {
     read(text, Some(Anchors::default()), problems)
 }
 

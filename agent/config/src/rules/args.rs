@@ -175,7 +175,7 @@ fn others(name: &str, program: Program, owned: &[Owned]) -> Result<(), Fault> {
 }
 
 /// Whether the agent sets it itself.
-pub(crate) fn is_owned(program: Program, name: &str) -> bool {
+pub fn is_owned(program: Program, name: &str) -> bool {
     others(name, program, OWNED).is_err()
 }
 

@@ -232,7 +232,7 @@ pub(super) fn judge(
 const START_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Whether a text is a time that the API server may take to start.
-pub(crate) fn is_start_timeout(text: &str) -> bool {
+pub fn is_start_timeout(text: &str) -> bool {
     accepted_start_timeout(text).is_some()
 }
 

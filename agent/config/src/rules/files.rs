@@ -69,7 +69,7 @@ const MADE: [&str; 27] = [
 
 /// Whether an argument names a file to read that is not `there`. What a program writes it may write anywhere, but
 /// below `/usr`.
-pub(crate) fn reads_missing(name: &str, value: &str, there: impl Fn(&Path) -> bool) -> bool {
+pub fn reads_missing(name: &str, value: &str, there: impl Fn(&Path) -> bool) -> bool {
     if WRITTEN.contains(&name) {
         return Path::new(value).starts_with("/usr");
     }
@@ -82,7 +82,7 @@ pub(crate) fn reads_missing(name: &str, value: &str, there: impl Fn(&Path) -> bo
 }
 
 /// Whether machines of ours have it.
-pub(crate) fn is_there(path: &Path) -> bool {
+pub fn is_there(path: &Path) -> bool {
     let kubernetes = path.strip_prefix("/etc/kubernetes").ok();
     let made = kubernetes.and_then(Path::to_str);
     path.starts_with("/usr") && !path.starts_with("/usr/local")

@@ -71,7 +71,7 @@ pub(super) const SECTIONS: Sections = &[
 ];
 
 /// What is wrong with a field that the kubelet does not know.
-pub(crate) fn unknown(field: &str) -> Option<Fault> {
+pub fn unknown(field: &str) -> Option<Fault> {
     fields::unknown((FIELDS, OWNED_FIELDS), "kubelet", field)
 }
 

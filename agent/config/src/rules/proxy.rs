@@ -87,7 +87,7 @@ const OWNED: &[(&[&str], &str)] = &[
 const NFTABLES: u16 = 31;
 
 /// What is wrong with a field that kube-proxy does not know.
-pub(crate) fn unknown(field: &str) -> Option<Fault> {
+pub fn unknown(field: &str) -> Option<Fault> {
     fields::unknown((FIELDS, OWNED), "kube-proxy", field)
 }
 

@@ -55,7 +55,7 @@ pub(super) fn judge(section: ContainerdSection, at: &Path, report: &mut Report<'
 }
 
 /// A registry's host, perhaps with port.
-pub(crate) fn registry_host(text: &str) -> Result<(), Fault> {
+pub fn registry_host(text: &str) -> Result<(), Fault> {
     const SHAPE: &str = "write the registry's host, for example docker.io or registry.example:5000";
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !text.ends_with(']') => (host, Some(port)),

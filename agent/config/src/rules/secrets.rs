@@ -7,7 +7,7 @@ mod encryption;
 mod etcd;
 mod identity;
 
-pub(crate) use clients::is_pair;
+pub use clients::is_pair;
 
 use std::collections::HashMap;
 

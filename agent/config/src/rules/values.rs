@@ -69,7 +69,7 @@ const NAMES: [&str; 5] = [
 ];
 
 /// A list of names with commas alone between them, if it is written otherwise.
-pub(crate) fn without_spaces(name: &str, value: &str) -> Option<String> {
+pub fn without_spaces(name: &str, value: &str) -> Option<String> {
     let words = value.split(',').map(str::trim);
     let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
     let bare = words.join(",");

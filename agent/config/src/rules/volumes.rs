@@ -11,7 +11,7 @@ use crate::report::Report;
 use crate::types::{HostVolume, check_label};
 
 /// Names of the volumes the agent's own pods have.
-pub(crate) const OWN_VOLUMES: &[&str] = &[
+pub const OWN_VOLUMES: &[&str] = &[
     "k8s-certs",
     "ca-certs",
     "kubeconfig",

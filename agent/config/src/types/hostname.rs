@@ -48,7 +48,7 @@ impl AsRef<str> for Hostname {
 }
 
 /// Refuses what is not an RFC 1123 label: 1 to 63 of `a-z0-9-`, no `-` at either end.
-pub(crate) fn check_label(text: &str) -> Result<(), Fault> {
+pub fn check_label(text: &str) -> Result<(), Fault> {
     const HINT: &str = "use 1 to 63 of a-z, 0-9 and -, starting and ending with a letter or digit";
     if text.is_empty() {
         return Err(Fault::new("is empty").hint(HINT));

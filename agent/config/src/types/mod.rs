@@ -30,7 +30,7 @@ pub use hardware::Hardware;
 pub use hostname::Hostname;
 pub use kubelet::{Kubelet, Taint, TaintEffect, WORKER_ROLE};
 pub use link::{Bond, BondMode, HashPolicy, LacpRate, Made};
-pub(crate) use network::is_link_local;
+pub use network::is_link_local;
 pub use network::{Cidr, Interface, InterfaceSelector, Network, Route, RoutingRule};
 pub use program::Program;
 pub use proxy::{Proxy, ProxyMode};
@@ -41,4 +41,5 @@ pub use syslog::Syslog;
 pub use version::KubernetesVersion;
 pub use virtual_ip::VirtualIp;
 
-pub(crate) use hostname::{check_label, check_subdomain};
+pub use hostname::check_label;
+pub(crate) use hostname::check_subdomain;

@@ -8,7 +8,7 @@ use super::{Firewall, Made};
 pub type Cidr = IpNet;
 
 /// Whether an address is good on one link alone.
-pub(crate) fn is_link_local(ip: IpAddr) -> bool {
+pub fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),

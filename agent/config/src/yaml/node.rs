@@ -9,36 +9,46 @@ use crate::scalar;
 
 /// A place in the text, both counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
-    pub(crate) line: usize,
-    pub(crate) column: usize,
+pub struct Place {
+    /// Its line.
+    pub line: usize,
+    /// Its column.
+    pub column: usize,
 }
 
 /// A key of a mapping.
 #[derive(Debug, Clone)]
-pub(crate) struct Key {
+pub struct Key {
     /// None for a key that is no single word, already reported.
-    pub(crate) text: Option<String>,
-    pub(crate) place: Place,
+    pub text: Option<String>,
+    /// Where it begins.
+    pub place: Place,
 }
 
 /// A value.
 #[derive(Debug, Clone)]
-pub(crate) struct Node {
-    pub(crate) place: Place,
+pub struct Node {
+    /// Where it begins.
+    pub place: Place,
     /// The bytes of the text that a scalar takes up, quotes and block indicator included.
-    pub(crate) bytes: Range<usize>,
-    pub(crate) body: Body,
+    pub bytes: Range<usize>,
+    /// What it is.
+    pub body: Body,
 }
 
 /// What a value is.
 #[derive(Debug, Clone)]
-pub(crate) enum Body {
+pub enum Body {
+    /// A text, a number or a truth value.
     Scalar {
+        /// Without quotes and escapes.
         text: String,
+        /// Written bare, so that it may be a number, a truth value or null.
         plain: bool,
     },
+    /// A sequence.
     List(Vec<Node>),
+    /// A mapping, in the order that it was written in.
     Map(Vec<(Key, Node)>),
     /// Something this format has no use for, already reported.
     Refused,
@@ -46,7 +56,7 @@ pub(crate) enum Body {
 
 impl Node {
     /// Whether nothing was written: an empty value, `~` or `null`.
-    pub(crate) fn is_nothing(&self) -> bool {
+    pub fn is_nothing(&self) -> bool {
         match &self.body {
             Body::Scalar { text, plain: true } => {
                 matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL")
@@ -56,7 +66,7 @@ impl Node {
     }
 
     /// What this is, in a reader's words.
-    pub(crate) fn describe(&self) -> &'static str {
+    pub fn describe(&self) -> &'static str {
         match &self.body {
             _ if self.is_nothing() => "nothing",
             Body::Scalar { text, plain: true }
@@ -77,7 +87,7 @@ impl Node {
     }
 
     /// The value of a key, if this is a mapping that has it.
-    pub(crate) fn get(&self, key: &str) -> Option<&Node> {
+    pub fn get(&self, key: &str) -> Option<&Node> {
         match &self.body {
             Body::Map(entries) => entries
                 .iter()
@@ -88,7 +98,7 @@ impl Node {
     }
 
     /// The value at a path below this one.
-    pub(crate) fn at(&self, path: &Path) -> Option<&Node> {
+    pub fn at(&self, path: &Path) -> Option<&Node> {
         path.steps()
             .iter()
             .try_fold(self, |node, step| match (&node.body, step) {
@@ -99,7 +109,7 @@ impl Node {
     }
 
     /// The entries, if this is a list.
-    pub(crate) fn entries(&self) -> &[Node] {
+    pub fn entries(&self) -> &[Node] {
         match &self.body {
             Body::List(entries) => entries,
             _ => &[],
@@ -107,7 +117,7 @@ impl Node {
     }
 
     /// Moves it and all in it down by so many lines.
-    pub(crate) fn lower(&mut self, lines: usize) {
+    pub fn lower(&mut self, lines: usize) {
         self.place.line += lines;
         match &mut self.body {
             Body::Map(entries) => {
@@ -122,7 +132,7 @@ impl Node {
     }
 
     /// The text, if this is a scalar.
-    pub(crate) fn text(&self) -> Option<&str> {
+    pub fn text(&self) -> Option<&str> {
         match &self.body {
             Body::Scalar { text, .. } => Some(text),
             _ => None,

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use machine_config::generate as make;
-use machine_config::import::{self, Imported, Refused, Source, Words};
 use machine_config::{ClusterSecrets, KubernetesVersion, MachineConfig, NetworkAddon, Role};
+use machine_import::{Imported, Refused, Source, Words};
 
 use self::folder::Folder;
 use self::next::{asked, wanted, whole_command};
@@ -39,12 +39,12 @@ struct Tool {
 const KUBEADM: Tool = Tool {
     name: "kubeadm",
     documents: "kubeadm's documents",
-    import: import::kubeadm,
+    import: machine_import::kubeadm,
 };
 const TALOS: Tool = Tool {
     name: "talos",
     documents: "the Talos machine config",
-    import: import::talos,
+    import: machine_import::talos,
 };
 
 /// Makes the config of one machine.

@@ -59,7 +59,7 @@ pub(super) fn registries(
 }
 
 /// Whether both are what they are said to be.
-pub(crate) fn is_pair(certificate: &str, key: &str) -> bool {
+pub fn is_pair(certificate: &str, key: &str) -> bool {
     machine_pki::inspect(certificate).is_ok() && key.contains("PRIVATE KEY-----")
 }
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum as _;
-use machine_config::import::{self, Membership, Refused};
 use machine_config::{KubernetesVersion, Role};
+use machine_import::{Membership, Refused};
 
 use super::Tool;
 use super::folder::Folder;
@@ -122,7 +122,7 @@ pub(super) fn asked(refused: &Refused, args: &KubeadmArgs, others: &Folder) -> O
 fn name(membership: &Membership, args: &KubeadmArgs, others: &Folder) -> String {
     let folder = || {
         let folder = args.place.output.as_ref()?.file_name()?;
-        import::cluster_name(folder.to_str()?)
+        machine_import::cluster_name(folder.to_str()?)
     };
     let known = others.cluster.clone();
     let known = known.or_else(|| membership.cluster.clone()).or_else(folder);

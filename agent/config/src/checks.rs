@@ -1,0 +1,13 @@
+//! Single rules of [`crate::read`]. Importers ask them value by value, before there is a whole config.
+
+use crate::document::NetworkingSection;
+pub use crate::rules::{
+    OWN_VOLUMES, is_owned, is_pair, is_start_timeout, is_there, reads_missing, registry_host,
+    unknown_to_kubelet, unknown_to_proxy, without_spaces,
+};
+pub use crate::types::{check_label, is_link_local};
+
+/// The range of services where a config names none.
+pub fn default_service_subnet() -> String {
+    NetworkingSection::default().service_subnet
+}

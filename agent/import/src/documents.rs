@@ -1,0 +1,321 @@
+//! The documents of all inputs: which kinds there are, and that each is there once.
+
+use machine_config::syntax::{self, Body, Node, Path, Place, nearest, quote};
+use machine_config::{Fault, Problem, strangers};
+
+use super::account::Account;
+use super::draft::at;
+use super::finding::Finding;
+use super::input::{Item, Origin};
+use super::{Source, configmap, doubled, programs};
+
+pub(super) const INIT: &str = "InitConfiguration";
+pub(super) const CLUSTER: &str = "ClusterConfiguration";
+pub(super) const JOIN: &str = "JoinConfiguration";
+pub(super) const KUBELET: &str = "KubeletConfiguration";
+pub(super) const PROXY: &str = "KubeProxyConfiguration";
+const STATUS: &str = "ClusterStatus";
+const RESET: &str = "ResetConfiguration";
+const UPGRADE: &str = "UpgradeConfiguration";
+
+const KUBEADM: &str = "kubeadm.k8s.io/";
+const KUBEADM_VERSIONS: [&str; 4] = ["v1beta1", "v1beta2", "v1beta3", "v1beta4"];
+
+/// Every kind, and the `apiVersion` of those that are not kubeadm's own.
+const KINDS: [(&str, Option<&str>); 8] = [
+    (INIT, None),
+    (CLUSTER, None),
+    (JOIN, None),
+    (STATUS, None),
+    (RESET, None),
+    (UPGRADE, None),
+    (KUBELET, Some("kubelet.config.k8s.io/v1beta1")),
+    (PROXY, Some("kubeproxy.config.k8s.io/v1alpha1")),
+];
+
+/// Why documents of a kind that says nothing about a machine are left, and what to do instead.
+pub(super) fn of_no_use(kind: &str) -> (&'static str, &'static str) {
+    match kind {
+        STATUS => (
+            "is what kubeadm noted of a running cluster",
+            "nothing is needed: etcd's members are looked up",
+        ),
+        programs::ENCRYPTION => (
+            "Secrets are encrypted by the key in ClusterSecrets",
+            "nothing is needed",
+        ),
+        _ => (
+            "is for a command of kubeadm that machines do not need",
+            "remove it",
+        ),
+    }
+}
+
+/// The documents of all inputs, by kind, and objects of Kubernetes beside them.
+#[derive(Default)]
+pub(super) struct Documents(Vec<(&'static str, Item)>, Vec<(Origin, Fault)>);
+
+impl Documents {
+    pub(super) fn has(&self, kind: &str) -> bool {
+        self.0.iter().any(|(found, _)| *found == kind)
+    }
+
+    pub(super) fn take(&mut self, kind: &str) -> Option<Item> {
+        let index = self.0.iter().position(|(found, _)| *found == kind)?;
+        Some(self.0.remove(index).1)
+    }
+
+    fn put(&mut self, kind: &'static str, node: Node, file: &str, account: &mut Account) {
+        let origin = written(file, kind, Path::root(), node.place);
+        if let Some((_, first)) = self.0.iter().find(|(found, _)| *found == kind) {
+            let message = format!("is a second one; the first is at {}", first.origin.spot());
+            let hint = "keep one of them: a run imports one machine";
+            account.refuse(&origin, Fault::new(message).hint(hint));
+        } else {
+            self.0.push((kind, Item { origin, node }));
+        }
+    }
+
+    /// What nobody took.
+    pub(super) fn rest(self) -> Vec<(&'static str, Item)> {
+        self.0
+    }
+}
+
+/// Reads every input. What is no document that can be imported is a problem.
+pub(super) fn read(sources: &[Source], account: &mut Account) -> Documents {
+    let mut documents = Documents::default();
+    for source in sources {
+        for node in parsed(source, account) {
+            for (file, node) in configmap::open(source, node, account) {
+                sort(node, &file, &mut documents, account);
+            }
+        }
+    }
+    // kubeadm reads over objects beside its documents.
+    for (origin, fault) in std::mem::take(&mut documents.1) {
+        match documents.0.is_empty() {
+            true => account.refuse(&origin, fault),
+            false => account.leave(&origin, &fault.message, fault.hint.unwrap_or_default()),
+        }
+    }
+    if documents.0.is_empty() && account.problems.is_empty() {
+        let origin = Origin::Nowhere("");
+        let hint = "apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration, for example";
+        account.refuse(
+            &origin,
+            Fault::new("no kubeadm document is there").hint(hint),
+        );
+    }
+    documents
+}
+
+/// Every document of another tool's.
+pub(super) fn roots(source: &Source, account: &mut Account) -> Vec<Item> {
+    let mut roots = Vec::new();
+    for node in parsed(source, account) {
+        match running(&node) {
+            Some(spec) => roots.extend(inside(source, spec, account)),
+            None => roots.push(node),
+        }
+    }
+    let item = |node: Node| Item {
+        origin: written(&source.name, "", Path::root(), node.place),
+        node,
+    };
+    roots.into_iter().map(item).collect()
+}
+
+/// The config of a machine that runs, as `talosctl get machineconfig -o yaml` prints it.
+fn running(node: &Node) -> Option<&Node> {
+    let kind = node.get("metadata")?.get("type")?.text()?;
+    let spec = node
+        .get("spec")
+        .filter(|_| kind.starts_with("MachineConfig"));
+    spec.filter(|spec| !spec.is_nothing())
+}
+
+/// Its documents, each value where it is in the file.
+fn inside(source: &Source, spec: &Node, account: &mut Account) -> Vec<Node> {
+    let Some(text) = spec.text() else {
+        return vec![spec.clone()];
+    };
+    let mut nodes = parse(text, &format!("{} spec", source.name), account);
+    // It begins on the line where the value is.
+    nodes
+        .iter_mut()
+        .for_each(|node| node.lower(spec.place.line - 1));
+    nodes
+}
+
+fn parsed(source: &Source, account: &mut Account) -> Vec<Node> {
+    match machine_config::syntax::text(&source.bytes) {
+        Ok(text) => parse(text, &source.name, account),
+        Err(refused) => {
+            tell(refused, &source.name, account);
+            Vec::new()
+        }
+    }
+}
+
+/// The documents of a text. What is wrong with it is a problem.
+pub(super) fn parse(text: &str, file: &str, account: &mut Account) -> Vec<Node> {
+    let mut problems = Vec::new();
+    let mut roots = syntax::parse_resolved(text, &mut problems);
+    tell(problems, file, account);
+    roots.retain(|node| !node.is_nothing());
+    for node in &mut roots {
+        match account.many {
+            true => doubled::refuse(node, file, &Path::root(), account),
+            false => doubled::last_counts(node, file, &Path::root(), account),
+        }
+    }
+    roots
+}
+
+fn tell(problems: impl IntoIterator<Item = Problem>, file: &str, account: &mut Account) {
+    let finding = |problem| Finding {
+        file: file.to_owned(),
+        problem,
+    };
+    account.problems.extend(problems.into_iter().map(finding));
+}
+
+pub(super) fn written(file: &str, kind: &'static str, path: Path, place: Place) -> Origin {
+    Origin::Written {
+        file: file.to_owned(),
+        kind,
+        path,
+        place,
+    }
+}
+
+/// Puts a document to those of its kind, or says why it is none.
+fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Account) {
+    if let Some(kind) = programs::kind(&node) {
+        return documents.put(kind, node, file, account);
+    }
+    let whole = written(file, "", Path::root(), node.place);
+    // What is kubeadm's, or of programs that it configures, is known better below.
+    let stranger = strangers::of(&node).filter(|fault| !fault.message.contains("kube"));
+    if let Some(mut fault) = stranger {
+        if holds_kubeadms(&node) {
+            fault.hint =
+                Some("save the content of its write_files as a file, and import that".to_owned());
+        }
+        return match fault.message == strangers::OBJECT {
+            true => documents.1.push((whole, fault)),
+            false => account.refuse(&whole, fault),
+        };
+    }
+    let Body::Map(entries) = &mut node.body else {
+        let message = format!(
+            "a document must be a mapping, but this is {}",
+            node.describe()
+        );
+        return account.refuse(&whole, Fault::new(message));
+    };
+    let mut word = |name: &'static str| {
+        let index = entries
+            .iter()
+            .position(|(key, _)| key.text.as_deref() == Some(name))?;
+        let (key, value) = entries.remove(index);
+        let text = value.text().unwrap_or_default().to_owned();
+        Some((text, written(file, "", at(&[name]), key.place)))
+    };
+    let version = word("apiVersion").unwrap_or_else(|| (String::new(), whole.clone()));
+    let kind = word("kind").unwrap_or_else(|| (String::new(), whole.clone()));
+    // There is no other version of it, and files with this one are about.
+    let mut read_as = version.0.as_str();
+    if kind.0 == KUBELET && read_as == "kubelet.config.k8s.io/v1" {
+        read_as = "kubelet.config.k8s.io/v1beta1";
+        let why = "is of a version that kubelet does not have: read as v1beta1";
+        account.leave(&version.1, why, format!("write {read_as}"));
+    }
+    if let Some(right) = read_over(read_as, &kind.0) {
+        let why = format!(
+            "is kubeadm's own, and kubeadm reads over a {} with it",
+            kind.0
+        );
+        return account.leave(&version.1, &why, format!("write {right}"));
+    }
+    match known(read_as, &kind.0) {
+        Ok(kind) => documents.put(kind, node, file, account),
+        Err((of_version, fault)) => {
+            let origin = if of_version { &version.1 } else { &kind.1 };
+            account.refuse(origin, fault);
+        }
+    }
+}
+
+/// Whether a file for cloud-init writes a document of kubeadm's.
+fn holds_kubeadms(node: &Node) -> bool {
+    let files = node.get("write_files").map(Node::entries);
+    let mut texts = files.into_iter().flatten();
+    texts.any(|file| {
+        let text = file.get("content").and_then(Node::text);
+        text.is_some_and(|text| text.contains(KUBEADM))
+    })
+}
+
+/// The `apiVersion` of a program's document that has kubeadm's.
+fn read_over(version: &str, kind: &str) -> Option<&'static str> {
+    let number = version.strip_prefix(KUBEADM)?;
+    let found = KINDS.iter().find(|(name, _)| *name == kind);
+    let right = found.and_then(|(_, version)| *version);
+    right.filter(|_| KUBEADM_VERSIONS.contains(&number))
+}
+
+/// What is said of a document of ours.
+pub(super) fn own() -> Fault {
+    let fault = Fault::new("is machined's own already");
+    fault.hint("give it to machinectl validate or apply-config")
+}
+
+/// The kind, or what is wrong, and whether with the version.
+fn known(version: &str, kind: &str) -> Result<&'static str, (bool, Fault)> {
+    let found = KINDS.iter().find(|(name, _)| *name == kind);
+    if version.is_empty() {
+        let hint = match found {
+            Some((_, Some(version))) => (*version).to_owned(),
+            _ => format!("{KUBEADM}v1beta1 to v1beta4 are read"),
+        };
+        return Err((true, Fault::new("has no apiVersion").hint(hint)));
+    }
+    if version == machine_config::syntax::API_VERSION {
+        return Err((true, own()));
+    }
+    let kubeadms = version.strip_prefix(KUBEADM);
+    if let Some(number) = kubeadms
+        && !KUBEADM_VERSIONS.contains(&number)
+    {
+        let fault = Fault::new(format!("is {}, which is not known", quote(version)));
+        let hint = "v1beta1 to v1beta4 are read; kubeadm config migrate rewrites older ones";
+        return Err((true, fault.hint(hint)));
+    }
+    let Some((kind, wanted)) = found else {
+        let kinds = || KINDS.iter().map(|(name, _)| *name);
+        let fault = match kind {
+            "" => Fault::new("has no kind"),
+            kind => Fault::new(format!("is {}, which is not known", quote(kind))),
+        };
+        let hint = match nearest(kind, kinds()) {
+            Some(near) => format!("did you mean {near}?"),
+            None => format!("one of {}", kinds().collect::<Vec<_>>().join(", ")),
+        };
+        return Err((false, fault.hint(hint)));
+    };
+    let right = match wanted {
+        Some(wanted) => *wanted == version,
+        None => kubeadms.is_some(),
+    };
+    if right {
+        return Ok(kind);
+    }
+    let hint = match wanted {
+        Some(wanted) => format!("{kind} is read as {wanted}"),
+        None => format!("{kind} is read as {KUBEADM}v1beta1 to v1beta4"),
+    };
+    let fault = Fault::new(format!("is {}, which is not known", quote(version)));
+    Err((true, fault.hint(hint)))
+}

@@ -1,0 +1,77 @@
+//! Keys that their mapping has twice.
+
+use std::collections::HashMap;
+
+use machine_config::Fault;
+use machine_config::syntax::{Body, Node, Path};
+
+use super::account::Account;
+use super::documents::written;
+
+/// Of a document, what says which one it is: twice where nothing parts two documents.
+const WHICH: [&str; 2] = ["apiVersion", "kind"];
+
+/// kubeadm reads the last of them: the others go, and are told of.
+pub(super) fn last_counts(node: &mut Node, file: &str, path: &Path, account: &mut Account) {
+    match &mut node.body {
+        Body::Map(entries) => {
+            let mut lines = HashMap::new();
+            entries.reverse();
+            entries.retain_mut(|(key, child)| {
+                let Some(name) = key.text.clone() else {
+                    return true;
+                };
+                let path = path.key(&name);
+                let Some(last) = lines.get(&name) else {
+                    last_counts(child, file, &path, account);
+                    lines.insert(name, key.place.line);
+                    return true;
+                };
+                if child.is_nothing() {
+                    return false;
+                }
+                let instead = match path.steps().len() == 1 && WHICH.contains(&name.as_str()) {
+                    true => "write --- between two documents",
+                    false => "make one of the two",
+                };
+                let why = format!("is written again on line {last}, and kubeadm reads that alone");
+                account.leave(&written(file, "", path, key.place), &why, instead);
+                false
+            });
+            entries.reverse();
+        }
+        Body::List(entries) => {
+            for (index, child) in entries.iter_mut().enumerate() {
+                last_counts(child, file, &path.index(index), account);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Talos reads no such document.
+pub(super) fn refuse(node: &Node, file: &str, path: &Path, account: &mut Account) {
+    match &node.body {
+        Body::Map(entries) => {
+            let mut lines = HashMap::new();
+            for (key, child) in entries {
+                let Some(name) = key.text.as_deref() else {
+                    continue;
+                };
+                let path = path.key(name);
+                if let Some(line) = lines.insert(name, key.place.line) {
+                    let message = format!("is written twice, first on line {line}");
+                    let origin = written(file, "", path.clone(), key.place);
+                    account.refuse(&origin, Fault::new(message).hint("remove one of them"));
+                }
+                refuse(child, file, &path, account);
+            }
+        }
+        Body::List(entries) => {
+            for (index, child) in entries.iter().enumerate() {
+                refuse(child, file, &path.index(index), account);
+            }
+        }
+        _ => {}
+    }
+}

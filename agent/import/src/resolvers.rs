@@ -1,0 +1,93 @@
+//! Whom pods ask for names: a kubelet tells them what it was told, right or wrong.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use machine_config::checks::is_link_local;
+use machine_config::syntax::Path;
+use serde_json::Value;
+
+use super::account::Account;
+use super::args::Written;
+use super::input::{Item, Origin};
+
+/// Carries over `clusterDNS`, but for what nobody answers at in this cluster.
+pub(super) fn carry(item: Item, to: &Path, account: &mut Account) {
+    if !matches!(item.node.body, machine_config::syntax::Body::List(_)) {
+        if !item.is_empty() {
+            account.carry(Some(item), to.clone());
+        }
+        return;
+    }
+    let origin = item.origin.clone();
+    let mut kept = Vec::new();
+    for entry in account.entries(Some(item)) {
+        if let Some(text) = account.text(&entry)
+            && answers(&text, &entry.origin, account)
+        {
+            kept.push(text);
+        }
+    }
+    if !kept.is_empty() && !is_own(&kept, account) {
+        let kept: Vec<Value> = kept.into_iter().map(Value::from).collect();
+        account.draft.try_set(to.clone(), kept, origin);
+    }
+}
+
+/// The same of `--cluster-dns`. Gives whether nothing is left of it.
+pub(super) fn argument(arg: &mut Written, account: &mut Account) -> bool {
+    let texts = arg.value.split(',').map(str::trim);
+    let texts: Vec<_> = texts.filter(|text| !text.is_empty()).collect();
+    let kept = texts.into_iter().map(str::to_owned);
+    let kept: Vec<_> = kept
+        .filter(|text| answers(text, &arg.item.origin, account))
+        .collect();
+    arg.value = kept.join(",");
+    kept.is_empty() || is_own(&kept, account)
+}
+
+/// Whether somebody can be asked there: a service, or what is on the machine itself.
+fn answers(text: &str, origin: &Origin, account: &mut Account) -> bool {
+    let ranges = ranges(account);
+    let ip = text.trim().parse::<IpAddr>().ok();
+    let mut further = ranges.iter().skip(1).filter_map(tenth);
+    if further.any(|other| Some(other) == ip) {
+        let why = format!("{text}: CoreDNS has an address of the first service range alone");
+        account.leave(origin, &why, "nothing is needed");
+        return false;
+    }
+    let there =
+        ip.is_some_and(|ip| is_link_local(ip) || ranges.iter().any(|range| range.contains(&ip)));
+    if !there {
+        let said: Vec<_> = ranges.iter().map(ToString::to_string).collect();
+        let why = format!(
+            "{text} is not in the service range {}: pods would resolve nothing",
+            said.join(",")
+        );
+        let instead = "nothing is needed for CoreDNS; for another, write clusterDNS into machine.kubelet.extraConfig";
+        account.leave(origin, &why, instead);
+    }
+    there
+}
+
+fn ranges(account: &Account) -> Vec<IpNet> {
+    let path = ["cluster", "networking", "serviceSubnet"];
+    let text = account.draft.text(&path).unwrap_or("10.96.0.0/12");
+    let ranges = text.split(',').map(|text| text.trim().parse());
+    ranges.filter_map(Result::ok).collect()
+}
+
+/// Where DNS is by kubeadm's convention and ours.
+fn tenth(range: &IpNet) -> Option<IpAddr> {
+    match range.network() {
+        IpAddr::V4(base) => Some(u32::from(base).checked_add(10)?.to_be_bytes().into()),
+        IpAddr::V6(base) => Some(u128::from(base).checked_add(10)?.to_be_bytes().into()),
+    }
+}
+
+/// Whether it is CoreDNS' address alone.
+fn is_own(addresses: &[String], account: &Account) -> bool {
+    let own = ranges(account).first().and_then(tenth);
+    let [only] = addresses else { return false };
+    own.is_some() && only.trim().parse().ok() == own
+}

@@ -1,0 +1,211 @@
+//! The part `cluster`.
+
+use machine_config::Endpoint;
+use serde_json::json;
+
+use super::super::Words;
+use super::super::account::Account;
+use super::super::draft::at;
+use super::super::input::{Item, Origin, Section};
+use super::link::number;
+use super::machine::keys;
+use super::{programs, word};
+
+pub(super) fn cluster(item: Option<Item>, words: &Words, account: &mut Account) {
+    let to = at(&["cluster"]);
+    account.section(item, |account, section| {
+        for name in [
+            "id",
+            "secret",
+            "token",
+            "ca",
+            "acceptedCAs",
+            "aggregatorCA",
+            "serviceAccount",
+            "aescbcEncryptionSecret",
+            "secretboxEncryptionSecret",
+        ] {
+            keys(section.take(name), account);
+        }
+        account.carry(section.take("clusterName"), to.key("name"));
+        let control = section.take("controlPlane");
+        account.section(control, |account, section| {
+            endpoint(section.take("endpoint"), account);
+            api_port(section.take("localAPIServerPort"), account);
+        });
+        let net = section.take("network");
+        account.section(net, |account, section| {
+            ranges(section, account);
+            cni(section.take("cni"), words, account);
+        });
+        programs::programs(section, account);
+        for name in ["allowSchedulingOnControlPlanes", "allowSchedulingOnMasters"] {
+            if let Some(item) = section.take(name)
+                && account.flag(&item) == Some(true)
+            {
+                let path = to.key("allowSchedulingOnControlPlanes");
+                account.draft.set(path, true, item.origin);
+            }
+        }
+        for manifest in account.entries(section.take("inlineManifests")) {
+            account.section(Some(manifest), |account, section| {
+                let _ = section.take("name");
+                self::manifest(section.take("contents"), account);
+            });
+        }
+        for url in account.entries(section.take("extraManifests")) {
+            external_manifest(Some(url), account);
+        }
+        let provider = section.take("externalCloudProvider");
+        account.section(provider, |account, section| {
+            cloud_provider(section, account)
+        });
+        for (name, why, instead) in [
+            (
+                "discovery",
+                "machines find each other by the endpoint",
+                "nothing is needed",
+            ),
+            (
+                "adminKubeconfig",
+                "is said where one is made",
+                "machinectl kubeconfig --lifetime",
+            ),
+            (
+                "extraManifestHeaders",
+                "machines fetch no manifests",
+                "remove it",
+            ),
+        ] {
+            account.leave_unless(section.take(name), &[], why, instead);
+        }
+    });
+}
+
+/// A URL, whose port is 443 where it has none.
+pub(super) fn endpoint(item: Option<Item>, account: &mut Account) {
+    let Some(item) = item else { return };
+    let Some(text) = account.text(&item).filter(|text| !text.is_empty()) else {
+        return;
+    };
+    if let Some((_, Origin::Flag(flag))) = &account.endpoint {
+        let flag = *flag;
+        return account.give_way(&item.origin, flag);
+    }
+    let Some(rest) = text.strip_prefix("https://") else {
+        account.endpoint = Some((text, item.origin));
+        return;
+    };
+    let host = rest.trim_end_matches('/');
+    let bare = match host.rsplit_once(']') {
+        Some((_, port)) => port.is_empty(),
+        None => !host.contains(':'),
+    };
+    let whole = format!("{host}:443");
+    if bare && whole.parse::<Endpoint>().is_ok() {
+        let what = format!("has no port, which is 443 for a URL: {whole}");
+        account.note(
+            &item.origin,
+            &what,
+            "--endpoint HOST:6443 for Kubernetes' own",
+        );
+        account.endpoint = Some((whole, item.origin));
+    } else {
+        account.endpoint = Some((host.to_owned(), item.origin));
+    }
+}
+
+pub(super) fn api_port(item: Option<Item>, account: &mut Account) {
+    let why = "the API server always listens on 6443";
+    let instead = "let what is in front of it lead there; the endpoint may have another port";
+    account.leave_unless(item, &["6443", "0"], why, instead);
+}
+
+/// The cluster's ranges and domain.
+pub(super) fn ranges(section: &mut Section, account: &mut Account) {
+    let to = at(&["cluster", "networking"]);
+    account.carry(section.take("dnsDomain"), to.key("dnsDomain"));
+    for (theirs, ours) in [
+        ("podSubnets", "podSubnet"),
+        ("serviceSubnets", "serviceSubnet"),
+    ] {
+        let Some(list) = section.take(theirs).filter(|list| !list.is_empty()) else {
+            continue;
+        };
+        let origin = list.origin.clone();
+        let entries = account.entries(Some(list));
+        let texts: Vec<_> = entries.iter().filter_map(|one| account.text(one)).collect();
+        account.draft.set(to.key(ours), texts.join(","), origin);
+    }
+    for (theirs, flag, usual) in [
+        ("nodeCIDRMaskSizeIPv4", "node-cidr-mask-size-ipv4", 24),
+        ("nodeCIDRMaskSizeIPv6", "node-cidr-mask-size-ipv6", 64),
+    ] {
+        let item = section.take(theirs);
+        let origin = item.as_ref().map(|item| item.origin.clone());
+        let size = number(item, account).filter(|size| *size != usual);
+        if let (Some(size), Some(origin)) = (size, origin) {
+            let to = at(&["cluster", "controllerManager", "extraArgs"]);
+            let arg = json!({ "name": flag, "value": size.to_string() });
+            account.draft.try_add(to, arg, origin);
+        }
+    }
+}
+
+fn cni(item: Option<Item>, words: &Words, account: &mut Account) {
+    let Some(cni) = item else { return };
+    let kind = word(&cni, "name").unwrap_or_default().to_owned();
+    if matches!(kind.as_str(), "none" | "custom") && words.network_addon.is_none() {
+        account.draft.set(
+            at(&["cluster", "networkAddon", "type"]),
+            "none",
+            cni.origin.clone(),
+        );
+    }
+    if kind == "custom" {
+        account.leave(
+            &cni.origin,
+            "machines fetch no manifests",
+            "install the network with kubectl or cluster.extraManifests",
+        );
+    } else if kind == "flannel" {
+        flannel(&cni, account);
+    }
+}
+
+pub(super) fn flannel(item: &Item, account: &mut Account) {
+    account.leave(
+        &item.origin,
+        "is the built-in network's work here",
+        "--network-addon none, if you install another",
+    );
+}
+
+/// A manifest's text.
+pub(super) fn manifest(item: Option<Item>, account: &mut Account) {
+    let Some(item) = item else { return };
+    if let Some(text) = account.text(&item).filter(|text| !text.trim().is_empty()) {
+        let to = at(&["cluster", "extraManifests"]);
+        account.draft.try_add(to, text.into(), item.origin);
+    }
+}
+
+pub(super) fn external_manifest(item: Option<Item>, account: &mut Account) {
+    let instead =
+        "write its text into cluster.extraManifests, or machinectl gen config --manifest FILE";
+    account.leave_unless(item, &[], "machines fetch no manifests", instead);
+}
+
+/// A cloud's controller, for which each program is told to leave its work to it.
+fn cloud_provider(section: &mut Section, account: &mut Account) {
+    let enabled = section.take("enabled");
+    account.leave_unless(
+        enabled,
+        &["false"],
+        "is said to each program",
+        "cloud-provider: external in extraArgs of machine.kubelet and cluster.controllerManager",
+    );
+    for url in account.entries(section.take("manifests")) {
+        external_manifest(Some(url), account);
+    }
+}

@@ -1,0 +1,256 @@
+//! Talos' expressions (CEL) that choose a disk or a card, as far as they compare with words. All conditions hold together: one
+//! that cannot be said here is never dropped where the others may mean something else without it.
+
+use machine_config::Fault;
+use serde_json::{Map, Value};
+
+use super::links::{ANY_CARD, Chosen};
+
+/// What disks are compared by.
+const DISK: [(&str, &str); 4] = [
+    ("disk.serial", "serial"),
+    ("disk.wwid", "wwn"),
+    ("disk.model", "model"),
+    ("disk.dev_path", "path"),
+];
+
+/// Of what disks of one model have alike: nobody misses it beside a model.
+const KINDS: [&str; 9] = [
+    "disk.transport",
+    "disk.sub_system",
+    "disk.rotational",
+    "disk.readonly",
+    "disk.cdrom",
+    "disk.size",
+    "disk.io_size",
+    "disk.sector_size",
+    "disk.firmware_version",
+];
+
+/// What cards are compared by.
+const LINK: [(&str, &str); 3] = [
+    ("mac(link.permanent_addr)", "hardwareAddress"),
+    ("mac(link.hardware_addr)", "hardwareAddress"),
+    ("link.driver", "driver"),
+];
+
+/// A disk, and conditions that it fulfils anyway.
+pub(super) type Disk = (Map<String, Value>, Vec<String>);
+
+/// The fields of a disk; none where they could mean another one.
+pub(super) fn disk(text: &str) -> Option<Disk> {
+    let (mut fields, mut rest) = (Map::new(), Vec::new());
+    for term in terms(text)? {
+        // The system's own disk is no volume's here, and what is read alone is nobody's.
+        if matches!(term, "!system_disk" | "!disk.readonly" | "!disk.cdrom") {
+            continue;
+        }
+        let said = word(term, &DISK)
+            .or_else(|| pattern(term))
+            .or_else(|| size(term));
+        let Some((field, text)) = said else {
+            rest.push(term.to_owned());
+            continue;
+        };
+        let text = match field {
+            "wwn" => super::install::wwn(&text)?,
+            _ => text,
+        };
+        if fields.insert(field.to_owned(), text.into()).is_some() {
+            return None;
+        }
+    }
+    let has = |names: &[&str]| names.iter().any(|name| fields.contains_key(*name));
+    let of_kind = |term: &String| {
+        let term = term.trim_start_matches('!');
+        KINDS.iter().any(|kind| term.starts_with(kind))
+    };
+    let enough = match rest.is_empty() || has(&["serial", "wwn", "path"]) {
+        true => !fields.is_empty(),
+        false => has(&["model"]) && rest.iter().all(of_kind),
+    };
+    enough.then_some((fields, rest))
+}
+
+/// The card of an expression, and conditions that it fulfils anyway.
+pub(super) fn link(text: &str) -> (Chosen, Vec<String>) {
+    let (mut address, mut driver, mut rest) = (None, None, Vec::new());
+    let terms = terms(text);
+    if text.trim() == "true" {
+        return (Ok(("name", ANY_CARD.to_owned())), rest);
+    }
+    for term in terms.iter().flatten() {
+        match word(term, &LINK).or_else(|| plain_glob(term)) {
+            Some(("driver", text)) if driver.is_none() => driver = Some(text),
+            Some(("hardwareAddress", text)) if address.is_none() => address = Some(text),
+            _ => rest.push((*term).to_owned()),
+        }
+    }
+    let fault = || {
+        let fault = Fault::new("is on a card that is chosen in a way that is not known here");
+        fault.hint("write the card's name, or mac(link.permanent_addr) == with its whole address")
+    };
+    let chosen = match (address, driver) {
+        (Some(address), driver) => {
+            rest.extend(driver.map(|_| "link.driver".to_owned()));
+            Ok(("hardwareAddress", address))
+        }
+        // Another card may have the same one.
+        (None, Some(driver)) if rest.is_empty() => Ok(("driver", driver)),
+        _ => Err(fault()),
+    };
+    (chosen, rest)
+}
+
+/// Conditions that all have to hold; none where one of several is enough.
+fn terms(text: &str) -> Option<Vec<&str>> {
+    let terms = text.split("&&").map(|term| {
+        let term = term.trim();
+        let inner = term
+            .strip_prefix('(')
+            .and_then(|term| term.strip_suffix(')'));
+        let inner = inner.filter(|inner| !inner.contains(['(', ')']));
+        inner.map_or(term, str::trim)
+    });
+    (!text.contains("||")).then(|| terms.collect())
+}
+
+/// `left == "right"`, or the other way round, of what is known.
+fn word(term: &str, known: &[(&str, &'static str)]) -> Option<(&'static str, String)> {
+    let (left, right) = term.split_once("==")?;
+    let (left, right) = (left.trim(), right.trim());
+    let (left, right) = match (quoted(left), quoted(right)) {
+        (None, Some(word)) => (left, word),
+        (Some(word), None) => (right, word),
+        _ => return None,
+    };
+    let (_, field) = known.iter().find(|(known, _)| *known == left)?;
+    Some((field, right.to_owned()))
+}
+
+/// `glob("WD*", disk.model)`, and what begins, ends or goes on with a word.
+fn pattern(term: &str) -> Option<(&'static str, String)> {
+    let inner = |head: &str| term.strip_prefix(head)?.strip_suffix(')');
+    let plain = |text: &&str| !text.contains(['*', '?', '[', '{', '\\']);
+    let text = if let Some(inner) = inner("glob(") {
+        let (pattern, of) = inner.rsplit_once(',')?;
+        let pattern = quoted(pattern.trim()).filter(|text| !text.contains(['[', '{', '\\']))?;
+        (of.trim() == "disk.model").then(|| pattern.to_owned())?
+    } else if let Some(inner) = inner("disk.model.startsWith(") {
+        format!("{}*", quoted(inner.trim()).filter(plain)?)
+    } else if let Some(inner) = inner("disk.model.endsWith(") {
+        format!("*{}", quoted(inner.trim()).filter(plain)?)
+    } else {
+        let inner = inner("disk.model.contains(")?;
+        format!("*{}*", quoted(inner.trim()).filter(plain)?)
+    };
+    Some(("model", text))
+}
+
+/// `glob("00:1a:2b:3c:4d:5e", mac(link.permanent_addr))`, as generators write an address that has nothing to be matched.
+fn plain_glob(term: &str) -> Option<(&'static str, String)> {
+    let (pattern, of) = term
+        .strip_prefix("glob(")?
+        .strip_suffix(')')?
+        .split_once(',')?;
+    let pattern =
+        quoted(pattern.trim()).filter(|text| !text.contains(['*', '?', '[', '{', '\\']))?;
+    let (_, field) = LINK.iter().find(|(known, _)| *known == of.trim())?;
+    Some((field, pattern.to_owned()))
+}
+
+/// `disk.size > 100u * GB`.
+fn size(term: &str) -> Option<(&'static str, String)> {
+    let rest = term.strip_prefix("disk.size")?.trim();
+    let bound = rest.find(|c: char| !matches!(c, '<' | '>' | '='))?;
+    let (bound, rest) = rest.split_at(bound);
+    let (number, unit) = rest.split_once('*')?;
+    let number = number.trim().trim_end_matches('u');
+    let whole = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
+    let known = ["GB", "TB", "MB", "GiB", "TiB", "MiB"].contains(&unit.trim());
+    let bounds = ["<", ">", "<=", ">="].contains(&bound);
+    (whole && known && bounds).then(|| ("size", format!("{bound} {number}{}", unit.trim())))
+}
+
+/// What is between quotes.
+fn quoted(text: &str) -> Option<&str> {
+    let marks = ['"', '\''];
+    let mut found = marks
+        .iter()
+        .filter_map(|mark| text.strip_prefix(*mark)?.strip_suffix(*mark));
+    let inner = found.next()?;
+    (!inner.is_empty() && !inner.contains(marks)).then_some(inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_hold_together_or_not_at_all() {
+        let disk =
+            |text| disk(text).map(|(fields, rest)| format!("{} {rest:?}", Value::from(fields)));
+        for (text, made) in [
+            (
+                r#"disk.dev_path == "/dev/vda""#,
+                r#"{"path":"/dev/vda"} []"#,
+            ),
+            (
+                r#"!system_disk && "S1" == disk.serial"#,
+                r#"{"serial":"S1"} []"#,
+            ),
+            (
+                r#"(disk.wwid == "naa.5000c500a1b2c3d4")"#,
+                r#"{"wwn":"0x5000c500a1b2c3d4"} []"#,
+            ),
+            (
+                r#"disk.transport == "nvme" && disk.model == "WD 2TB""#,
+                r#"{"model":"WD 2TB"} ["disk.transport == \"nvme\""]"#,
+            ),
+            ("disk.size > 1u * TB", r#"{"size":"> 1TB"} []"#),
+            (r#"glob("WD*", disk.model)"#, r#"{"model":"WD*"} []"#),
+            (r#"disk.model.contains('870')"#, r#"{"model":"*870*"} []"#),
+        ] {
+            assert_eq!(disk(text).as_deref(), Some(made), "{text}");
+        }
+        for text in [
+            r#"disk.transport == "nvme""#,
+            r#"disk.transport == "nvme" && disk.size > 1u * TB"#,
+            "disk.size > 1u * TB && disk.size < 2u * TB",
+            r#"disk.model == "a" && disk.bus_path == "/pci0000:00/0000:00:17.0""#,
+            r#"disk.serial == "a" || disk.serial == "b""#,
+            r#"disk.serial == "a" && disk.serial == "b""#,
+            r#"glob("WD[12]*", disk.model)"#,
+            "!system_disk",
+            "",
+            "==",
+            r#"disk.serial == ""#,
+        ] {
+            assert_eq!(disk(text), None, "{text}");
+        }
+        let address = r#"mac(link.permanent_addr) == "00:1a:2b:3c:4d:5e""#;
+        let chosen = |text: &str| link(text).0.ok();
+        let whole = Some(("hardwareAddress", "00:1a:2b:3c:4d:5e".to_owned()));
+        assert_eq!(chosen(address), whole);
+        assert_eq!(
+            chosen(&format!(r#"link.driver == "igc" && {address}"#)),
+            whole
+        );
+        let glob = r#"glob("00:1a:2b:3c:4d:5e", mac(link.permanent_addr))"#;
+        assert_eq!(chosen(glob), whole);
+        assert_eq!(chosen("true"), Some(("name", "e*".to_owned())));
+        assert_eq!(
+            chosen(r#"link.driver == "igc""#),
+            Some(("driver", "igc".to_owned()))
+        );
+        for text in [
+            r#"glob("00:1a:*", mac(link.permanent_addr))"#,
+            r#"link.driver == "igc" && mac(link.permanent_addr).startsWith("58:47:ca:")"#,
+            r#"link.driver == "igc" && link.bus_path == "0000:02:00.0""#,
+            r#"link.driver == "igc" && link.driver == "e1000""#,
+            r#"link.driver == "igc" || link.driver == "e1000""#,
+        ] {
+            assert_eq!(chosen(text), None, "{text}");
+        }
+    }
+}

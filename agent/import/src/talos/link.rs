@@ -1,0 +1,295 @@
+//! What all interfaces have alike, in Talos' older spelling and in the newer one.
+
+use machine_config::Fault;
+use serde_json::{Map, Value, json};
+
+use super::super::account::Account;
+use super::super::input::{Item, Section};
+use super::links::{ANY_CARD, Chosen, Link, Links};
+
+/// Settings of a bond that the system knows better, and what they are here.
+const BOND: [(&str, &str); 28] = [
+    ("miimon", "100"),
+    ("updelay", "0"),
+    ("downdelay", "0"),
+    ("useCarrier", "true"),
+    ("arpInterval", "0"),
+    ("arpIpTargets", ""),
+    ("arpIPTarget", ""),
+    ("nsIp6Targets", ""),
+    ("arpValidate", "none"),
+    ("arpAllTargets", "any"),
+    ("failOverMac", "none"),
+    ("adSelect", "stable"),
+    ("adActorSysPrio", "65535"),
+    ("adActorSystem", ""),
+    ("adUserPortKey", "0"),
+    ("adLACPActive", "on"),
+    ("primary", ""),
+    ("primaryReselect", "always"),
+    ("resendIGMP", "1"),
+    ("resendIgmp", "1"),
+    ("minLinks", "0"),
+    ("lpInterval", "1"),
+    ("packetsPerSlave", "1"),
+    ("numPeerNotif", "1"),
+    ("tlbLogicalLb", "1"),
+    ("tlbDynamicLb", "1"),
+    ("allSlavesActive", "0"),
+    ("missedMax", "2"),
+];
+
+pub(super) fn texts(item: Option<Item>, account: &mut Account) -> Vec<String> {
+    let entries = account.entries(item);
+    entries.iter().filter_map(|one| account.text(one)).collect()
+}
+
+/// Addresses, routes and the like.
+pub(super) fn shared(section: &mut Section, link: &mut Link, account: &mut Account) {
+    let mut addresses = Vec::new();
+    for entry in account.entries(section.take("addresses")) {
+        if entry.text().is_some() {
+            address(Some(entry), &mut addresses, account);
+            continue;
+        }
+        account.section(Some(entry), |account, section| {
+            address(section.take("address"), &mut addresses, account);
+            let why = "addresses have no metric here";
+            account.leave_unless(
+                section.take("routePriority"),
+                &["1024"],
+                why,
+                "write a route with one",
+            );
+        });
+    }
+    let single = section.take("cidr").and_then(|item| account.text(&item));
+    addresses.extend(single.filter(|text| !text.is_empty()));
+    let fields = &mut link.fields;
+    if !addresses.is_empty() {
+        fields.insert("addresses".to_owned(), addresses.into());
+    }
+    if let Some(mtu) = number(section.take("mtu"), account) {
+        fields.insert("mtu".to_owned(), mtu.into());
+    }
+    let mut routes = Vec::new();
+    for entry in account.entries(section.take("routes")) {
+        account.section(Some(entry), |account, section| {
+            routes.push(Value::from(route(section, account)));
+        });
+    }
+    if !routes.is_empty() {
+        fields.insert("routes".to_owned(), routes.into());
+    }
+    let down = "interfaces that are here are up";
+    account.leave_unless(
+        section.take("up"),
+        &["true"],
+        down,
+        "leave the interface out",
+    );
+    let kernels = "is as the kernel has it";
+    account.leave_unless(section.take("multicast"), &["true"], kernels, "remove it");
+}
+
+/// One that is there already, as after a patch that was applied twice, is taken once.
+fn address(item: Option<Item>, all: &mut Vec<String>, account: &mut Account) {
+    let Some(item) = item else { return };
+    let Some(text) = account.text(&item) else {
+        return;
+    };
+    match all.contains(&text) {
+        true => account.leave(&item.origin, "is written twice", "remove one of them"),
+        false => all.push(text),
+    }
+}
+
+/// None for 0 too, by which Talos means nothing.
+pub(super) fn number(item: Option<Item>, account: &mut Account) -> Option<u32> {
+    let item = item?;
+    let text = account.text(&item)?;
+    match text.parse::<u32>() {
+        Ok(number) => Some(number).filter(|number| *number > 0),
+        Err(_) => {
+            account.refuse(&item.origin, Fault::new("is no whole number"));
+            None
+        }
+    }
+}
+
+fn route(section: &mut Section, account: &mut Account) -> Map<String, Value> {
+    let to = section.take("network").or(section.take("destination"));
+    let to = to.and_then(|item| account.text(&item));
+    let via = section.take("gateway").and_then(|item| account.text(&item));
+    let via = via.filter(|via| !via.is_empty());
+    let all = match via.as_ref().is_some_and(|via| via.contains(':')) {
+        true => "::/0",
+        false => "0.0.0.0/0",
+    };
+    let to = to.filter(|to| !to.is_empty());
+    let mut route = Map::new();
+    route.insert("to".to_owned(), to.unwrap_or_else(|| all.to_owned()).into());
+    if let Some(via) = via {
+        route.insert("via".to_owned(), via.into());
+    }
+    if let Some(metric) = number(section.take("metric"), account) {
+        route.insert("metric".to_owned(), metric.into());
+    }
+    if let Some(table) = section.take("table") {
+        match table.text() {
+            Some("main" | "254" | "unspec" | "0") => {}
+            _ => {
+                let table = number(Some(table), account);
+                route.extend(table.map(|table| ("table".to_owned(), table.into())));
+            }
+        }
+    }
+    for name in ["source", "mtu"] {
+        account.leave_unless(
+            section.take(name),
+            &["0"],
+            "routes have none here",
+            "remove it",
+        );
+    }
+    route
+}
+
+/// Which card a selector means. All that it says holds together: what cannot be said here is left alone where the rest means one
+/// card.
+pub(super) fn chosen(section: &mut Section, account: &mut Account) -> Chosen {
+    let mut text = |name| {
+        section
+            .take(name)
+            .and_then(|item| Some((account.text(&item)?, item)))
+    };
+    let (hardware, permanent) = (text("hardwareAddr"), text("permanentAddr"));
+    let (driver, bus) = (text("driver"), text("busPath"));
+    let product = text("pciID");
+    let physical = section
+        .take("physical")
+        .is_some_and(|item| item.text() != Some("false"));
+    // Any card on a bus is one that is there.
+    let any = |path: &str| matches!(path, "*" | "0*" | "0000:*");
+    let (any, bus) = match bus {
+        Some((path, _)) if any(&path) => (true, None),
+        bus => (physical, bus),
+    };
+    let is_whole = |text: &str| text.len() == 17 && !text.contains(['*', '?', '[']);
+    let address = hardware.or(permanent);
+    let rest = || [&bus, &product].into_iter().flatten();
+    let (chosen, rest): (_, Vec<&Item>) = match (&address, &driver) {
+        (Some((address, _)), driver) if is_whole(address) => {
+            let rest = driver.iter().chain(rest());
+            (
+                ("hardwareAddress", address.clone()),
+                rest.map(|(_, item)| item).collect(),
+            )
+        }
+        (None, Some((driver, _))) if rest().next().is_none() => {
+            (("driver", driver.clone()), Vec::new())
+        }
+        (None, None) if any && rest().next().is_none() => {
+            (("name", ANY_CARD.to_owned()), Vec::new())
+        }
+        _ => {
+            let fault = Fault::new("chooses a card in a way that is not known here");
+            let hint = "write interface: with the card's name, or its whole hardwareAddr";
+            return Err(fault.hint(hint));
+        }
+    };
+    for item in rest {
+        let why = format!("is not needed: {} says which card", chosen.0);
+        account.leave(&item.origin, &why, "check that it is the right one");
+    }
+    Ok(chosen)
+}
+
+/// The cards of a bond or bridge.
+fn members(names: Vec<String>) -> Vec<Value> {
+    let names = names.into_iter();
+    names.map(|name| json!({ "name": name })).collect()
+}
+
+pub(super) fn bond(section: &mut Section, link: &mut Link, account: &mut Account) {
+    let mut bond = Map::new();
+    let mode = section.take("mode").or(section.take("bondMode"));
+    let mode = mode.and_then(|item| account.text(&item));
+    let mode = mode.unwrap_or_else(|| "balance-rr".to_owned());
+    bond.insert("mode".to_owned(), mode.into());
+    let names = ["interfaces", "links", "parentLinks"].map(|name| section.take(name));
+    let names = names.into_iter().flatten().next();
+    let mut cards = members(texts(names, account));
+    for selector in account.entries(section.take("deviceSelectors")) {
+        account.section(Some(selector), |account, section| {
+            match chosen(section, account) {
+                Ok((field, text)) => cards.push(json!({ field: text })),
+                Err(fault) => link.unclear = Some(fault),
+            }
+        });
+    }
+    bond.insert("interfaces".to_owned(), cards.into());
+    for (theirs, ours) in [
+        ("xmitHashPolicy", "transmitHashPolicy"),
+        ("lacpRate", "lacpRate"),
+    ] {
+        if let Some(text) = section.take(theirs).and_then(|item| account.text(&item)) {
+            bond.insert(ours.to_owned(), text.into());
+        }
+    }
+    for (name, same) in BOND {
+        let why = "bonds keep the system's settings";
+        account.leave_unless(section.take(name), &[same], why, "remove it");
+    }
+    let why = "bonds keep the system's settings";
+    for name in ["peerNotifyDelay", "peerNotifDelay"] {
+        account.leave_unless(section.take(name), &["0"], why, "remove it");
+    }
+    link.fields.insert("bond".to_owned(), bond.into());
+}
+
+pub(super) fn bridge(section: &mut Section, link: &mut Link, account: &mut Account) {
+    let names = section.take("interfaces").or(section.take("links"));
+    let cards = members(texts(names, account));
+    link.fields
+        .insert("bridge".to_owned(), json!({ "interfaces": cards }));
+    for (name, field) in [("stp", "enabled"), ("vlan", "filtering")] {
+        let part = section.take(name);
+        account.section(part, |account, section| {
+            let old = section.take("vlanFiltering");
+            let flag = section.take(field).or(old);
+            let why = "bridges keep the kernel's settings";
+            account.leave_unless(flag, &["false"], why, "remove it");
+        });
+    }
+}
+
+/// How DHCP is asked, once for each part of the input that says something of it.
+pub(super) fn options(link: &mut Link, metric: Option<u32>, ipv6: bool) {
+    link.fields.insert("dhcp".to_owned(), true.into());
+    let mut options = Map::new();
+    if let Some(metric) = metric {
+        options.insert("routeMetric".to_owned(), metric.into());
+    }
+    if !ipv6 {
+        options.insert("ipv6".to_owned(), false.into());
+    }
+    if !options.is_empty() {
+        link.fields.insert("dhcpOptions".to_owned(), options.into());
+    }
+}
+
+/// An address that control planes hold by turns, and whom Talos tells of it.
+pub(super) fn virtual_ip(item: Option<Item>, links: &mut Links, account: &mut Account) {
+    account.section(item, |account, section| {
+        if let Some(ip) = section.take("ip")
+            && let Some(text) = account.text(&ip)
+        {
+            links.virtual_ip(text, ip.origin);
+        }
+        for name in ["equinixMetal", "hcloud"] {
+            let why = "no provider is told of the address";
+            account.leave_unless(section.take(name), &[], why, "remove it");
+        }
+    });
+}

@@ -1,0 +1,155 @@
+//! The part `machine.registries`, and the documents that came after it.
+
+use data_encoding::BASE64;
+use machine_config::syntax::Path;
+use machine_pki::Secret;
+
+use super::super::account::Account;
+use super::super::credentials;
+use super::super::draft::at;
+use super::super::input::{Origin, Section};
+
+const SECRET: &str = "belongs into registries of the ClusterSecrets";
+
+pub(super) fn registries(section: &mut Section, account: &mut Account) {
+    if let Some(mirrors) = section.take("mirrors") {
+        for (host, mirror) in account.fields(mirrors) {
+            account.section(Some(mirror), |account, section| {
+                self::mirror(&host, section, account);
+            });
+        }
+    }
+    let Some(configs) = section.take("config") else {
+        return;
+    };
+    for (host, config) in account.fields(configs) {
+        account.section(Some(config), |account, section| {
+            let tls = section.take("tls");
+            account.section(tls, |account, section| self::tls(&host, section, account));
+            let auth = section.take("auth");
+            account.section(auth, |account, section| self::auth(&host, section, account));
+        });
+    }
+}
+
+fn containerd(part: &str, host: &str) -> Path {
+    at(&["machine", "containerd", part]).key(host)
+}
+
+/// Endpoints are URLs, or have one.
+pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
+    let to = containerd("registryMirrors", host).key("endpoints");
+    let mut endpoints = Vec::new();
+    for entry in account.entries(section.take("endpoints")) {
+        if let Some(text) = entry.text().map(str::to_owned) {
+            endpoints.push((text, false, entry.origin));
+            continue;
+        }
+        account.section(Some(entry), |account, section| {
+            let whole = is_whole(section, account);
+            if let Some(url) = section.take("url")
+                && let Some(text) = account.text(&url)
+            {
+                endpoints.push((text, whole, url.origin));
+            }
+        });
+    }
+    let all = is_whole(section, account);
+    for (url, whole, origin) in endpoints {
+        let path = url
+            .split_once("://")
+            .and_then(|(_, rest)| rest.split_once('/'));
+        let path = path.map(|(_, path)| path.trim_end_matches('/'));
+        let below = path.is_some_and(|path| path != "v2" && !format!("/{path}/").contains("/v2/"));
+        if (whole || all) && below {
+            let what = "is asked at its path and /v2: only one with /v2 in it is taken as it is";
+            account.note(&origin, what, "check that the registry answers there");
+        }
+        account.draft.add(to.clone(), url.into(), origin);
+    }
+    account.leave_unless(
+        section.take("skipFallback"),
+        &["false"],
+        "the registry itself is asked last",
+        "name a proxy or a firewall that keeps machines from it",
+    );
+}
+
+/// Whether a URL's path is that of the registry's API.
+fn is_whole(section: &mut Section, account: &mut Account) -> bool {
+    let item = section.take("overridePath");
+    item.is_some_and(|item| account.flag(&item) == Some(true))
+}
+
+pub(super) fn tls(host: &str, section: &mut Section, account: &mut Account) {
+    let to = containerd("registries", host);
+    if let Some(ca) = section.take("ca") {
+        let text = account.text(&ca).unwrap_or_default();
+        let packed: String = text.split_whitespace().collect();
+        let pem = BASE64.decode(packed.as_bytes()).ok();
+        let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
+        account
+            .draft
+            .set(to.key("ca"), pem.unwrap_or(text), ca.origin);
+    }
+    if let Some(skip) = section.take("insecureSkipVerify")
+        && account.flag(&skip) == Some(true)
+    {
+        account
+            .draft
+            .set(to.key("insecureSkipVerify"), true, skip.origin);
+    }
+    let Some(identity) = section.take("clientIdentity") else {
+        return;
+    };
+    let origin = identity.origin.clone();
+    let mut pair = None;
+    account.section(Some(identity), |account, section| {
+        let mut text = |name| {
+            let item = section.take(name)?;
+            let text = account.text(&item)?;
+            let packed: String = text.split_whitespace().collect();
+            let plain = BASE64.decode(packed.as_bytes()).ok();
+            Some(
+                plain
+                    .and_then(|plain| String::from_utf8(plain).ok())
+                    .unwrap_or(text),
+            )
+        };
+        let certificate = text("crt").or_else(|| text("cert"));
+        let key = text("key");
+        pair = certificate.zip(key.map(Secret::new));
+    });
+    if pair.is_some() {
+        let known = account.credentials.registry(host, None, pair);
+        placed(known, &origin, account);
+    }
+}
+
+/// Who machines are to a registry.
+pub(super) fn auth(host: &str, section: &mut Section, account: &mut Account) {
+    let names = ["username", "password", "auth", "identityToken"];
+    let mut origin = None;
+    let [username, password, both, token] = names.map(|name| {
+        let item = section.take(name)?;
+        let text = account.text(&item).filter(|text| !text.is_empty())?;
+        origin.get_or_insert(item.origin);
+        Some(text)
+    });
+    let Some(origin) = origin else { return };
+    let user = credentials::user(username, password, both.as_deref());
+    let known = token.is_none() && user.is_some() && account.credentials.registry(host, user, None);
+    placed(known, &origin, account);
+}
+
+/// Tells where it went, or has to be written.
+fn placed(known: bool, origin: &Origin, account: &mut Account) {
+    match known {
+        true => account.note(
+            origin,
+            "is in registries of the ClusterSecrets, and not in the config",
+            "nothing is needed",
+        ),
+        false => account.leave(origin, SECRET, "write username and password there"),
+    }
+}

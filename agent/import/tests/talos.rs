@@ -1,0 +1,464 @@
+//! What Talos' documents say together: selectors with several conditions, patches, and settings that are elsewhere here.
+#![allow(clippy::unwrap_used, reason = "a failed test may panic")]
+
+mod support;
+
+use machine_config::generate;
+use machine_config::{read, read_secrets};
+use machine_import::{Credentials, talos};
+use support::{lines, source, words};
+
+/// A control plane machine, as newer releases write it, with further documents.
+fn with(documents: &str) -> String {
+    format!(
+        "version: v1alpha1\nmachine: {{type: controlplane}}\n\
+         cluster: {{clusterName: a, controlPlane: {{endpoint: \"https://192.0.2.11:6443\"}}}}\n{}{documents}",
+        document("HostnameConfig", "hostname: cp1")
+    )
+}
+
+fn document(kind: &str, fields: &str) -> String {
+    format!("---\napiVersion: v1alpha1\nkind: {kind}\n{fields}\n")
+}
+
+type Made = Result<(String, String, Credentials), String>;
+
+/// The config, what is told, and what belongs into secrets; or why it is refused.
+fn import(files: &[&str]) -> Made {
+    let names = ["a.yaml", "b.yaml", "c.yaml"];
+    let sources: Vec<_> = names
+        .iter()
+        .zip(files)
+        .map(|(name, text)| source(name, text))
+        .collect();
+    let made = talos(&sources, &words("")).map_err(|refused| lines(&refused.problems))?;
+    read(made.config.as_bytes()).unwrap();
+    let told = lines(made.left.iter().chain(&made.notes));
+    Ok((made.config, told, made.credentials))
+}
+
+#[track_caller]
+fn becomes(files: &[&str], has: &[&str], lacks: &[&str], says: &[&str]) {
+    let (config, told, _) = import(files).unwrap();
+    for part in has {
+        assert!(config.contains(part), "no {part:?}\n{config}\n{told}");
+    }
+    for part in lacks {
+        assert!(!config.contains(part), "has {part:?}\n{config}\n{told}");
+    }
+    for part in says {
+        assert!(told.contains(part), "not told: {part:?}\n{told}");
+    }
+}
+
+#[track_caller]
+fn refused(files: &[&str], says: &[&str]) {
+    let told = import(files).unwrap_err();
+    for part in says {
+        assert!(told.contains(part), "not told: {part:?}\n{told}");
+    }
+}
+
+const FIXED: &str =
+    "name: ring0\naddresses: [{address: 192.0.2.11/24}]\nroutes: [{gateway: 192.0.2.1}]";
+
+#[test]
+fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
+    let chosen = |name: &str, condition: &str| {
+        let alias = format!("name: {name}\nselector: {{match: '{condition}'}}");
+        with(&(document("LinkAliasConfig", &alias) + &document("LinkConfig", FIXED)))
+    };
+    let prefix = r#"mac(link.permanent_addr).startsWith("58:47:ca:")"#;
+    let both = format!(r#"link.driver == "igc" && {prefix}"#);
+    for condition in [
+        both.as_str(),
+        r#"link.driver == "igc" && link.bus_path == "0000:02:00.0""#,
+        r#"link.driver == "igc" || link.driver == "e1000""#,
+    ] {
+        refused(
+            &[&chosen("ring0", condition)],
+            &["chosen in a way that is not known"],
+        );
+    }
+    let whole = r#"link.driver == "igc" && mac(link.permanent_addr) == "58:47:ca:00:00:01""#;
+    becomes(
+        &[&chosen("ring0", whole)],
+        &["hardwareAddress: \"58:47:ca:00:00:01\""],
+        &["igc"],
+        &["link.driver is not asked"],
+    );
+    becomes(
+        &[&chosen("ring0", r#"link.driver == "igc""#)],
+        &["driver: igc"],
+        &[],
+        &[],
+    );
+    // No card is called so: it is the first by address.
+    refused(
+        &[&chosen("ring%d", r#"link.driver == "igc""#)],
+        &["one of the cards ring%d"],
+    );
+
+    let selected = |selector: &str| {
+        let interface = format!(
+            "{{deviceSelector: {{{selector}}}, addresses: [192.0.2.11/24], routes: [{{gateway: 192.0.2.1}}]}}"
+        );
+        with("").replace(
+            "{type: controlplane}",
+            &format!("{{type: controlplane, network: {{interfaces: [{interface}]}}}}"),
+        )
+    };
+    for selector in [
+        "driver: igc, busPath: \"0000:02:00.0\"",
+        "driver: igc, hardwareAddr: \"58:47:ca:*\"",
+        "pciID: \"8086:15F3\"",
+    ] {
+        refused(
+            &[&selected(selector)],
+            &["chooses a card in a way that is not known"],
+        );
+    }
+    for selector in ["physical: true", "busPath: \"0*\""] {
+        becomes(&[&selected(selector)], &["name: \"e*\""], &[], &[]);
+    }
+}
+
+#[test]
+fn a_card_between_neighbours_costs_no_machine_its_config() {
+    let alias = "name: ring0\nselector: {match: 'link.driver == \"thunderbolt-net\" && link.bus_path == \"1-1.0\"'}";
+    let link = "name: ring0\naddresses: [{address: 169.254.255.21/32}]\nroutes: [{destination: 169.254.255.22/32, metric: 2048}]";
+    let text = with(&(document("LinkAliasConfig", alias) + &document("LinkConfig", link)));
+    becomes(
+        &[&text],
+        &[],
+        &["169.254", "thunderbolt"],
+        &["not known here"],
+    );
+}
+
+#[test]
+fn the_loopback_interface_is_nobodys_to_write() {
+    let link = "name: lo\naddresses: [{address: 169.254.116.108/32}]";
+    let text = with(&document("LinkConfig", link));
+    becomes(&[&text], &[], &["169.254"], &["the machine's own"]);
+}
+
+#[test]
+fn what_a_patch_deletes_is_not_made() {
+    let flannel = document("KubeFlannelCNIConfig", "$patch: delete");
+    becomes(
+        &[&with(&flannel)],
+        &["networkAddon:\n    type: none"],
+        &["$patch"],
+        &[],
+    );
+    let key = "node-role.kubernetes.io/control-plane";
+    let taint = format!("taints: {{{key}: {{$patch: delete}}}}");
+    let taint = document("KubeNodeConfig", &taint);
+    becomes(
+        &[&with(&taint)],
+        &["allowSchedulingOnControlPlanes: true"],
+        &["taints"],
+        &[],
+    );
+    let security = document(
+        "KubeAdmissionControlConfig",
+        "name: PodSecurity\n$patch: delete",
+    );
+    becomes(
+        &[&with(&security)],
+        &[],
+        &["PodSecurity", "admission"],
+        &["takes KubeAdmissionControlConfig away"],
+    );
+    let label =
+        "labels: {node.kubernetes.io/exclude-from-external-load-balancers: {$patch: delete}}";
+    becomes(
+        &[&with(&document("KubeNodeConfig", label))],
+        &[],
+        &["allowScheduling", "exclude-from"],
+        &["control plane machines have this label"],
+    );
+    // Of what is there, in the same file and in the one before.
+    let there = document(
+        "KubeAdmissionControlConfig",
+        "name: PodSecurity\nconfiguration: {apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration}",
+    );
+    for files in [
+        vec![with(&(there.clone() + &security))],
+        vec![with(&there), security.clone()],
+    ] {
+        let files: Vec<_> = files.iter().map(String::as_str).collect();
+        becomes(&files, &[], &["PodSecurity"], &[]);
+    }
+    becomes(&[&with(&there)], &["PodSecurity"], &[], &[]);
+    let odd = document("KubeNodeConfig", "labels: {$patch: remove}");
+    refused(
+        &[&with(&odd)],
+        &["is nothing that a patch does", "delete takes away"],
+    );
+}
+
+const CONFIG: &str = "version: v1alpha1
+machine:
+  type: controlplane
+  token: abcdef.0123456789abcdef
+  certSANs: [one.example]
+  sysctls: {vm.swappiness: \"10\", net.core.somaxconn: \"1024\"}
+  network:
+    hostname: cp1
+    nameservers: [192.0.2.53]
+    interfaces:
+      - {interface: eth0, mtu: 9000, addresses: [192.0.2.11/24], routes: [{gateway: 192.0.2.1}]}
+      - {interface: eth1, dhcp: true}
+cluster:
+  clusterName: home
+  controlPlane: {endpoint: \"https://192.0.2.11:6443\"}
+  network: {podSubnets: [10.244.0.0/16]}
+  apiServer: {extraArgs: {v: \"2\", profiling: \"false\"}}
+";
+
+#[test]
+fn a_patch_beside_a_config_is_merged_as_talosctl_does() {
+    let patch = "machine:
+  install: {diskSelector: {serial: S64GNX0T123456}}
+  certSANs: [two.example, one.example]
+  sysctls: {vm.swappiness: {$patch: delete}, fs.inotify.max_user_watches: \"1048576\"}
+  network:
+    hostname: cp2
+    interfaces:
+      - {interface: eth0, mtu: 1500}
+      - {interface: eth1, $patch: delete}
+cluster:
+  network: {podSubnets: [10.42.0.0/16]}
+  apiServer: {extraArgs: {v: [\"4\"]}}
+";
+    let has = [
+        "hostname: cp2",
+        "serial: S64GNX0T123456",
+        "mtu: 1500",
+        "192.0.2.11/24",
+        "one.example",
+        "two.example",
+        "somaxconn",
+        "max_user_watches",
+        "podSubnet: \"10.42.0.0/16\"",
+        "profiling",
+    ];
+    let lacks = ["swappiness", "eth1", "10.244.0.0", "cp1"];
+    becomes(&[CONFIG, patch], &has, &lacks, &[]);
+    // Whichever is named first.
+    becomes(&[patch, CONFIG], &has, &lacks, &[]);
+    // What is wrong is told where it is written.
+    let wrong = "machine:\n  network:\n    nameservers: [nowhere]\n";
+    refused(
+        &[CONFIG, wrong],
+        &["b.yaml:3:", "machine.network.nameservers"],
+    );
+    let unknown = "machine:\n  frobnicate: 1\n";
+    becomes(
+        &[CONFIG, unknown],
+        &[],
+        &[],
+        &["b.yaml:2:3 machine.frobnicate"],
+    );
+    refused(&[CONFIG, CONFIG], &["a run imports one machine"]);
+    let listed = "- {op: replace, path: /machine/network/hostname, value: cp2}\n";
+    refused(
+        &[CONFIG, listed],
+        &["b.yaml:1:1", "JSON patch", "talosctl machineconfig patch"],
+    );
+    refused(
+        &["machine: {type: worker}\n", "$patch: delete\nmachine: {}\n"],
+        &[],
+    );
+}
+
+#[test]
+fn a_patch_may_put_itself_in_the_place_of_what_was_there() {
+    let patch = "machine:\n  sysctls: {$patch: replace, vm.max_map_count: \"262144\"}\n  certSANs: [{$patch: replace}, two.example]\n";
+    becomes(
+        &[CONFIG, patch],
+        &["vm.max_map_count", "two.example"],
+        &["somaxconn", "one.example", "$patch"],
+        &[],
+    );
+}
+
+#[test]
+fn bonds_gateways_and_rules_have_their_fields() {
+    let bond = "name: bond0\nlinks: [eth0, eth1]\nbondMode: 802.3ad\naddresses: [{address: 192.0.2.11/24}]\nroutes: [{gateway: 192.0.2.1}]";
+    becomes(
+        &[&with(&document("BondConfig", bond))],
+        &["name: eth0", "name: eth1", "802.3ad"],
+        &[],
+        &[],
+    );
+
+    let alone =
+        "name: eth0\naddresses: [{address: 192.0.2.11/32}]\nroutes: [{gateway: 198.51.100.1}]";
+    becomes(
+        &[&with(&document("LinkConfig", alone))],
+        &["onLink: true"],
+        &[],
+        &[],
+    );
+    let by_route = "name: eth0\naddresses: [{address: 192.0.2.11/32}]\nroutes: [{destination: 198.51.100.1/32}, {gateway: 198.51.100.1}]";
+    becomes(
+        &[&with(&document("LinkConfig", by_route))],
+        &["198.51.100.1/32"],
+        &["onLink"],
+        &[],
+    );
+
+    let second = "name: eth1\naddresses: [{address: 198.51.100.23/24}]\nroutes: [{gateway: 198.51.100.1, table: \"100\"}]";
+    let rule = |fields: &str| document("RoutingRuleConfig", &format!("name: \"1000\"\n{fields}"));
+    let links =
+        document("LinkConfig", &FIXED.replace("ring0", "eth0")) + &document("LinkConfig", second);
+    let text = with(&(links.clone() + &rule("src: 198.51.100.0/24\ntable: \"100\"")));
+    let (config, told, _) = import(&[&text]).unwrap();
+    let config = read(config.as_bytes()).unwrap().config;
+    let interfaces = &config.network().interfaces;
+    assert!(interfaces[0].rules.is_empty(), "{told}");
+    let rule_made = &interfaces[1].rules[0];
+    assert_eq!((rule_made.table, rule_made.priority), (100, Some(1000)));
+    for other in [
+        "src: 198.51.100.0/24\ntable: main",
+        "iifName: eth0\nsrc: 198.51.100.0/24\ntable: \"100\"",
+        "table: \"100\"",
+    ] {
+        becomes(
+            &[&with(&(links.clone() + &rule(other)))],
+            &[],
+            &["routingRules"],
+            &["RoutingRuleConfig.name: "],
+        );
+    }
+
+    // For pods' own networks.
+    let vlan = "name: eth0.68\nvlanID: 68\nparent: eth0";
+    let text = with(
+        &(document("LinkConfig", &FIXED.replace("ring0", "eth0")) + &document("VLANConfig", vlan)),
+    );
+    becomes(&[&text], &["id: 68"], &[], &[]);
+}
+
+#[test]
+fn passwords_go_into_the_secrets_and_not_into_the_config() {
+    let environment = "variables: {https_proxy: 'http://nodes:S3cret%25@proxy.example:8080/', no_proxy: 10.0.0.0/8}";
+    let mirror =
+        "name: docker.io\nendpoints: [{url: https://harbor.example/v2/hub, overridePath: true}]";
+    let auth = "name: harbor.example\nusername: robot\npassword: hidden1";
+    let text = with(
+        &(document("EnvironmentConfig", environment)
+            + &document("RegistryMirrorConfig", mirror)
+            + &document("RegistryAuthConfig", auth)),
+    );
+    let (config, told, credentials) = import(&[&text]).unwrap();
+    assert!(
+        config.contains("https: \"http://proxy.example:8080/\""),
+        "{config}"
+    );
+    for secret in ["S3cret", "hidden1"] {
+        assert!(
+            !config.contains(secret) && !told.contains(secret),
+            "{config}\n{told}"
+        );
+    }
+    assert!(told.contains("proxy of the ClusterSecrets"), "{told}");
+
+    let new = generate::secrets(std::time::SystemTime::now()).unwrap();
+    let mut secrets = read_secrets(new.expose().as_bytes()).unwrap();
+    assert_eq!(credentials.add_to(&mut secrets), ["proxy", "registries"]);
+    let text = generate::write_secrets(&secrets);
+    let secrets = read_secrets(text.expose().as_bytes()).unwrap();
+    let proxy = secrets.proxy.as_ref().unwrap();
+    assert_eq!(
+        (proxy.username.as_str(), proxy.password.expose()),
+        ("nodes", "S3cret%")
+    );
+    // Here images are asked for by their own name.
+    let hub = secrets.registries["docker.io"].user.as_ref().unwrap();
+    assert_eq!(
+        (hub.username.as_str(), hub.password.expose()),
+        ("robot", "hidden1")
+    );
+    // What secrets say already stays.
+    let mut again = secrets.clone();
+    assert!(credentials.add_to(&mut again).is_empty() && again == secrets);
+}
+
+#[test]
+fn a_kubelets_certificate_is_signed_by_the_cluster_where_that_was_asked() {
+    let text = with("").replace(
+        "{type: controlplane}",
+        "{type: controlplane, kubelet: {extraArgs: {rotate-server-certificates: true}}}",
+    );
+    becomes(
+        &[&text],
+        &["serverTLSBootstrap: true"],
+        &["rotate-server"],
+        &[],
+    );
+}
+
+#[test]
+fn a_config_is_read_as_a_machine_that_runs_has_it() {
+    let inside = with("").replace('\n', "\n    ");
+    let printed = format!(
+        "node: 192.0.2.11\nmetadata:\n    type: MachineConfigs.config.talos.dev\n    id: v1alpha1\nspec: |\n    {inside}"
+    );
+    becomes(&[&printed], &["hostname: cp1"], &[], &[]);
+    let wrong = printed.replace("hostname: cp1", "hostname: c_p");
+    refused(&[&wrong], &["a.yaml:12:"]);
+}
+
+#[test]
+fn cards_that_no_interface_names_ask_dhcp_as_before() {
+    let interfaces = |more: &str| {
+        let storage = "{interface: eth1, addresses: [10.9.0.11/24]}";
+        let all = format!("{{type: controlplane, network: {{interfaces: [{storage}{more}]}}}}");
+        with("").replace("{type: controlplane}", &all)
+    };
+    becomes(
+        &[&interfaces("")],
+        &["name: \"e*\"", "dhcp: true"],
+        &[],
+        &["ask DHCP, as with Talos"],
+    );
+    becomes(
+        &[&interfaces(", {interface: eth0, dhcp: true}")],
+        &["eth0"],
+        &["e*"],
+        &[],
+    );
+}
+
+#[test]
+fn files_of_other_tools_are_named_for_what_they_are() {
+    for (text, what) in [
+        (
+            "clusterName: a\ntalosVersion: v1.12.1\nnodes: []\ncluster: {}\n",
+            "talhelper's list",
+        ),
+        (
+            "cluster: {id: a}\ntrustdinfo: {token: b}\ncerts: {}\n",
+            "Talos cluster's secrets",
+        ),
+        (
+            "machine:\n  type: {{ kind }}\n",
+            "is a template, and no YAML yet",
+        ),
+        (
+            "{% for node in nodes %}\nmachine: {}\n{% endfor %}\n",
+            "is a template, and no YAML yet",
+        ),
+        ("#!/bin/sh\ntalosctl gen config\n", "is a script"),
+        (
+            "machine: {type: \"ENC[AES256_GCM,data:x]\"}\nsops: {mac: a}\n",
+            "is encrypted by SOPS",
+        ),
+    ] {
+        refused(&[text], &[what]);
+    }
+}
