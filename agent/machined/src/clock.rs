@@ -7,11 +7,10 @@
 //! is known only by another one, that of whoever sends a config.
 
 use machine_config::ClusterSecrets;
+use machine_node::clock;
+use machine_node::ledger::{Entry, Generation};
+use machine_node::time::now_ms;
 use machine_pki::leaf::Lifetime;
-
-use crate::ledger::{Entry, Generation};
-use crate::node::clock;
-use crate::time::now_ms;
 
 /// Differences up to this are an inexact clock's, not a wrong one's.
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;

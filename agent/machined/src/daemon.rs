@@ -6,28 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use machine_node::clock::{last_synchronized_ms, synchronized};
+use machine_node::conditions::{Condition, Kind, Source};
+use machine_node::journal::Journal;
+use machine_node::kubelet::CertificateRequests;
+use machine_node::ledger::Ledger;
+use machine_node::shutdown::ShutdownState;
+use machine_node::systemd::Systemd;
+use machine_node::{Node, boot, devices, image, trial};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, Audit, Ended, Parts};
-use crate::boot;
 use crate::clock::{self, Raised};
-use crate::conditions::{Condition, Kind, Source};
 use crate::fallback::Fallback;
 use crate::identity::Identity;
-use crate::image;
-use crate::journal::Journal;
-use crate::ledger::Ledger;
 use crate::maintenance;
-use crate::node::clock::{last_synchronized_ms, synchronized};
-use crate::node::kubelet::CertificateRequests;
-use crate::node::systemd::Systemd;
-use crate::node::{Node, devices, trial};
 use crate::node_control::{self, NodeControl};
 use crate::proof;
 use crate::reconcile::Reconciler;
-use crate::shutdown::ShutdownState;
 use crate::status::Board;
 use crate::triggers;
 use crate::wake::Wake;
@@ -210,7 +208,7 @@ async fn patiently<T, E: std::error::Error>(
                 return Some(done);
             }
             Err(error) => {
-                let why = crate::error::chain(&error);
+                let why = machine_node::error::chain(&error);
                 board.set_conditions(source, vec![Condition::new(kind, object, why)]);
                 if !failed {
                     ready(kind.word());

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use machine_config::{KubernetesVersion, MachineConfig, Program};
+use machine_node::boot::boot_id;
+use machine_node::conditions::{Condition, Kind};
+use machine_node::ledger::{Entry, Extras, Ledger, Ran, RefusedSettings};
 use machine_plan::observed::{Observed, Probe};
 use machine_plan::stages::Stage;
 
-use crate::boot::boot_id;
-use crate::conditions::{Condition, Kind};
-use crate::ledger::{Entry, Extras, Ledger, Ran, RefusedSettings};
 use crate::status::StageStatus;
 use crate::watch::Looping;
 

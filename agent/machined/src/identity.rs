@@ -9,6 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::{ClusterSecrets, MachineIdentity, Role};
+use machine_node::kubelet::{self, CertificateRequests};
+use machine_node::ledger::{Entry, Ledger};
+use machine_node::time::now_ms;
+use machine_node::{certs, facts, signer};
 use machine_pki::leaf::Lifetime;
 use machine_pki::{AuthorityKind, LeafRequest};
 use machine_plan::observed::Probe;
@@ -17,11 +21,7 @@ use tokio::net::TcpStream;
 
 use crate::api::{Credentials, ServerTls};
 use crate::clock;
-use crate::ledger::{Entry, Ledger};
-use crate::node::kubelet::{self, CertificateRequests};
-use crate::node::{certs, facts, signer};
 use crate::status::Board;
-use crate::time::now_ms;
 use crate::wake::Wake;
 
 /// How often addresses are compared, and a worker that has no certificate of a

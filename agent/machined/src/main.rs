@@ -1,35 +1,18 @@
 //! `machined`: makes this machine what its document says, and keeps it so.
 
 mod api;
-mod boot;
 mod clock;
-mod conditions;
-#[cfg(test)]
-mod crash_matrix;
 mod daemon;
-mod durable;
-mod error;
 mod fallback;
 mod identity;
-mod image;
-mod journal;
-mod kubelet_state;
-mod ledger;
 mod maintenance;
 mod metrics;
 mod no_state;
-mod node;
 mod node_control;
 mod proof;
 mod readyz;
 mod reconcile;
-mod shutdown;
 mod status;
-#[cfg(test)]
-mod stored;
-#[cfg(test)]
-mod testing;
-mod time;
 mod triggers;
 mod wake;
 mod watch;
@@ -37,6 +20,9 @@ mod watchdog;
 
 use std::process::ExitCode;
 
+use machine_node::{
+    backup, boot, hardware_watchdog, kernel_arguments, kubelet_state, release, swap, trial, volumes,
+};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -68,22 +54,22 @@ fn main() -> ExitCode {
                 // before each start of kubelet,
                 Some("kubelet-state") => kubelet_state::run(),
                 // for further disks,
-                Some("volumes") => runtime.block_on(node::volumes::run()),
+                Some("volumes") => runtime.block_on(volumes::run()),
                 // for pods' memory on disk,
-                Some("swap") => runtime.block_on(node::swap::run()),
+                Some("swap") => runtime.block_on(swap::run()),
                 // for what the boot loader is told,
-                Some("kernel-arguments") => runtime.block_on(node::kernel_arguments::run()),
+                Some("kernel-arguments") => runtime.block_on(kernel_arguments::run()),
                 // in a boot that has to prove itself, and for another version of this system,
-                Some("trial") => runtime.block_on(node::trial::run()),
-                Some("release") => runtime.block_on(node::release::run(
-                    &std::env::args().nth(2).unwrap_or_default(),
-                )),
-                Some("accepts") => node::release::accepts(),
+                Some("trial") => runtime.block_on(trial::run()),
+                Some("release") => {
+                    runtime.block_on(release::run(&std::env::args().nth(2).unwrap_or_default()))
+                }
+                Some("accepts") => release::accepts(),
                 // for copies of etcd's data, and their way to storage,
-                Some("etcd-backup") => runtime.block_on(node::backup::take()),
-                Some("etcd-send") => runtime.block_on(node::backup::send()),
+                Some("etcd-backup") => runtime.block_on(backup::take()),
+                Some("etcd-send") => runtime.block_on(backup::send()),
                 // and before the hardware watches the machine.
-                Some("watchdog") => runtime.block_on(node::hardware_watchdog::run()),
+                Some("watchdog") => runtime.block_on(hardware_watchdog::run()),
                 _ => runtime.block_on(daemon::run()),
             });
     match done {

@@ -10,17 +10,15 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::medium::Medium;
+use machine_node::install::{Installer, Tell, medium};
+use machine_node::ledger::Ledger;
+use machine_node::{boot, facts, sources};
 use machine_pki::Secret;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, Anchor, Audit, Ended};
-use crate::boot;
 use crate::clock;
-use crate::ledger::Ledger;
-use crate::node::facts;
-use crate::node::install::{Installer, Tell, medium};
-use crate::node::sources;
 use crate::status::Board;
 
 /// Between two looks for a source: a drive may show late, or be plugged in.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use machine_node::pressure::Pressure;
 use machine_plan::observed::Probe;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
@@ -10,7 +11,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use crate::node::pressure::Pressure;
 use crate::status::Board;
 
 /// How it is written, for whoever asks over HTTP.
@@ -318,7 +318,7 @@ fn seconds(milliseconds: i64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conditions::{Condition, Kind, Source};
+    use machine_node::conditions::{Condition, Kind, Source};
 
     #[test]
     fn what_is_wrong_is_a_word_and_a_time() {

@@ -4,11 +4,10 @@
 
 use std::time::Duration;
 
-use crate::boot;
-use crate::conditions::{Condition, Kind};
-use crate::journal::Journal;
-use crate::node::NodeError;
-use crate::node::systemd::Systemd;
+use machine_node::conditions::{Condition, Kind};
+use machine_node::journal::Journal;
+use machine_node::systemd::Systemd;
+use machine_node::{NodeError, boot};
 
 /// What has to be mounted, and by which unit.
 const MOUNTS: [(&str, &str); 2] = [
@@ -72,7 +71,9 @@ fn missing(place: &str, log: Vec<String>) -> Condition {
     let skip = log.len().saturating_sub(LINES);
     let log = log.iter().skip(skip);
     Condition {
-        log: log.map(|line| crate::journal::clipped(line, 200)).collect(),
+        log: log
+            .map(|line| machine_node::journal::clipped(line, 200))
+            .collect(),
         ..Condition::new(Kind::StateUnreadable, place, message).next(step)
     }
 }

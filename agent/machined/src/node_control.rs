@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use machine_node::ledger::Ledger;
+use machine_node::systemd::Systemd;
 use machine_plan::desired::ETCD;
 use machine_plan::observed::Probe;
 
 use crate::api::ServiceState;
 use crate::api::control::Units;
-use crate::ledger::Ledger;
-use crate::node::systemd::Systemd;
 use crate::status::Board;
 use crate::wake::Wake;
 pub use release::take_back;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::boot;
-use crate::ledger::{Ledger, Witnesses};
-use crate::node::neighbours;
+use machine_node::ledger::{Ledger, Witnesses};
+use machine_node::{boot, neighbours};
+
 use crate::status::Board;
 use crate::wake::Wake;
 
@@ -84,8 +84,8 @@ fn judge(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::Acceptance;
-    use crate::testing::cluster::{cluster, configured};
+    use machine_node::ledger::Acceptance;
+    use machine_node::testing::cluster::{cluster, configured};
 
     const BOTH: Witnesses = Witnesses {
         ipv4: true,
@@ -140,10 +140,10 @@ mod tests {
         let ledger = configured(directory.path());
         changed(&ledger, "new", BOTH);
         drop(ledger);
-        let again = crate::testing::cluster::ledger(directory.path());
+        let again = machine_node::testing::cluster::ledger(directory.path());
         assert_eq!(again.unproven(), Some((2, BOTH)));
         assert_eq!(again.take_back(2).unwrap(), 1);
-        let again = crate::testing::cluster::ledger(directory.path());
+        let again = machine_node::testing::cluster::ledger(directory.path());
         assert_eq!(again.current().unwrap().generation.number, 1);
     }
 }

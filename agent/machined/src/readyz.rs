@@ -8,11 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use machine_node::LEAVING;
+use machine_node::kube::{Connector, Error, KubeClient};
 use machine_plan::render::{PKI, READYZ, UNREADY_FILE};
 use tokio::time::{Instant, timeout};
-
-use crate::node::LEAVING;
-use crate::node::kube::{Connector, Error, KubeClient};
 
 /// What the unit's environment says: as its file does by now, for keepalived takes what is new without a restart.
 #[derive(Debug, PartialEq, Eq)]

@@ -7,6 +7,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use machine_config::ClusterSecrets;
+use machine_node::conditions::{Condition, Kind, Source};
+use machine_node::ledger::{Entry, Ledger};
+use machine_node::{Node, backup, volumes};
 use machine_plan::action::Action;
 use machine_plan::desired::Desired;
 use machine_plan::facts::HostFacts;
@@ -16,10 +19,7 @@ use machine_plan::render::{Earlier, TOKEN_LIFETIME};
 use machine_plan::stages::{Stage, plan};
 use machine_plan::verdict::{Plan, Verdict};
 
-use crate::conditions::{Condition, Kind, Source};
 use crate::fallback::{Fallback, Refusing};
-use crate::ledger::{Entry, Ledger};
-use crate::node::{Node, backup, volumes};
 use crate::status::{Board, Intermediates, StageStatus, Status};
 use crate::wake::Wake;
 use crate::watch::Watch;

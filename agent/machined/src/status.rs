@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use machine_node::conditions::{Condition, Source};
+use machine_node::time::now_ms;
 use machine_plan::desired::Desired;
 use machine_plan::observed::Observed;
 use machine_plan::verdict::Plan;
 use tokio::sync::{broadcast, watch};
-
-use crate::conditions::{Condition, Source};
-use crate::time::now_ms;
 
 /// Events kept for replay.
 const KEPT: usize = 512;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use machine_config::Role;
+use machine_node::Node;
+use machine_node::ledger::{Entry, Ledger};
+use machine_node::systemd::Systemd;
 
-use crate::ledger::{Entry, Ledger};
-use crate::node::Node;
-use crate::node::systemd::Systemd;
 use crate::wake::Wake;
 pub use poll::poll;
 

@@ -11,19 +11,19 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use machine_node::conditions::{Condition, Source};
+use machine_node::host::{has_module, has_parameter};
+use machine_node::image::misfit;
+use machine_node::journal::Journal;
+use machine_node::ledger::{Entry, Ledger};
+use machine_node::pods;
+use machine_node::time::now_ms;
 use machine_plan::desired::Desired;
 use machine_plan::observed::{Observed, Probe};
 use machine_plan::render::CONTROLLERS;
 
 use crate::clock::{self, Accepted, Raised};
-use crate::conditions::{Condition, Source};
-use crate::image::misfit;
-use crate::journal::Journal;
-use crate::ledger::{Entry, Ledger};
-use crate::node::host::{has_module, has_parameter};
-use crate::node::pods;
 use crate::status::{Board, StageStatus};
-use crate::time::now_ms;
 use crashes::{Crashes, RestartCount};
 use kernel::{KernelRefusal, MODULES, SYSCTL, UnitLog, refused};
 use look::{ETCD_SILENCE, Look, of};
@@ -243,7 +243,7 @@ impl Watch {
             newest: ledger.get(0).ok().map(|e| Accepted::of(&e.generation)),
             authority: authority.map(|facts| (facts.not_before, facts.not_after)),
             raised: self.raised,
-            synchronized: crate::node::clock::synchronized(),
+            synchronized: machine_node::clock::synchronized(),
         }
     }
 }

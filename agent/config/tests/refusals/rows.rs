@@ -105,7 +105,7 @@ pub const ROWS: &[Row] = &[
         boot: SAME,
         taken_out: "no more copies are taken; those that are there stay",
         tests: &[(
-            "agent/machined/src/node/backup/tests.rs",
+            "agent/node/src/backup/tests.rs",
             "what_fails_is_said_until_it_is_over",
         )],
     },
@@ -132,7 +132,7 @@ pub const ROWS: &[Row] = &[
                 "a_volume_is_known_again_and_takes_nobodys_data_unasked",
             ),
             (
-                "agent/machined/src/node/volumes.rs",
+                "agent/node/src/volumes.rs",
                 "what_is_missing_is_told_while_the_config_wants_it",
             ),
         ],
@@ -160,7 +160,7 @@ pub const ROWS: &[Row] = &[
         taken_out: "stays until the next boot, as `status` says",
         tests: &[
             (
-                "agent/machined/src/node/kernel_arguments.rs",
+                "agent/node/src/kernel_arguments.rs",
                 "a_start_is_written_once_and_follows_the_config",
             ),
             ARGUMENTS,
@@ -185,7 +185,7 @@ pub const ROWS: &[Row] = &[
         taken_out: GONE,
         tests: &[
             (
-                "agent/machined/src/node/swap.rs",
+                "agent/node/src/swap.rs",
                 "a_file_is_reserved_whole_and_never_takes_the_last_fifth",
             ),
             WHOLE_PATH,
@@ -241,7 +241,7 @@ pub const ROWS: &[Row] = &[
                 "rules_that_are_not_loaded_have_a_name_of_their_own",
             ),
             (
-                "agent/machined/src/node/tests/firewall/real.rs",
+                "agent/node/src/tests/firewall/real.rs",
                 "rules_are_replaced_as_a_whole_and_nobody_elses_are_touched",
             ),
         ],
@@ -374,7 +374,7 @@ pub const ROWS: &[Row] = &[
         boot: SAME,
         taken_out: "goes from the cluster at once, unless somebody has changed it by `kubectl` or taken it over. Namespaces, definitions of kinds, and volumes stay: others' objects or data would go with them",
         tests: &[(
-            "agent/machined/src/node/kube/tests/real/applied.rs",
+            "agent/node/src/kube/tests/real/applied.rs",
             "an_object_that_is_refused_costs_none_of_the_others",
         )],
     },

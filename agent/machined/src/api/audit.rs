@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use machine_node::conditions::{Condition, Kind, Source};
+use machine_node::time::now_ms;
 use serde::Serialize;
 use tonic::Status;
 
 use super::budget::{Budget, Rate};
 use super::peer::Peer;
-use crate::conditions::{Condition, Kind, Source};
 use crate::status::Board;
-use crate::time::now_ms;
 
 /// A file larger than this is put aside before the next line.
 const ROTATE_AT: u64 = 1 << 20;

@@ -93,8 +93,10 @@ pub(super) fn sign(
     authority
         .sign_csr(&request.csr_pem, &leaf, now)
         .map_err(|e| match e {
-            PkiError::SigningRequest { .. } => Status::invalid_argument(crate::error::chain(&e)),
-            _ => Status::internal(crate::error::chain(&e)),
+            PkiError::SigningRequest { .. } => {
+                Status::invalid_argument(machine_node::error::chain(&e))
+            }
+            _ => Status::internal(machine_node::error::chain(&e)),
         })
 }
 

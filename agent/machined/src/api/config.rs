@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use machine_config::Bundle;
+use machine_node::ledger::{Acceptance, Entry, Ledger, Mode, State, Witnesses};
 use machined_proto::v1;
 use similar::TextDiff;
 use tonic::Status;
 
 use super::{NodeControl, convert, document};
-use crate::ledger::{Acceptance, Entry, Ledger, Mode, State, Witnesses};
 use forgotten::no_key_that_is_needed;
 use same::{same_authorities, same_etcd, same_keys, same_machine};
 
@@ -87,7 +87,7 @@ fn accept(
     let current = ledger.current();
     let newest = ledger.newest();
     if let Some(expected) = new.expected.filter(|expected| *expected != newest) {
-        let stale = crate::ledger::LedgerError::Stale { expected, newest };
+        let stale = machine_node::ledger::LedgerError::Stale { expected, newest };
         return Err(convert::ledger(&stale));
     }
     if let Some(current) = &current {

@@ -3,6 +3,12 @@
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use machine_config::EncryptionKeys;
+use machine_node::backup::folder::Kept;
+use machine_node::drain::Patience;
+use machine_node::etcd::Snapshot;
+use machine_node::kube::tokens::{TokenError, TokenSeen};
+use machine_node::ledger::Witnesses;
+use machine_node::release::{self, System};
 use machine_plan::etcd_health::EtcdSeen;
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
 use machine_plan::membership::{Member, MemberId};
@@ -12,12 +18,6 @@ use machine_plan::trial::Works;
 use serde_json::Value;
 
 use super::ServiceState;
-use crate::ledger::Witnesses;
-use crate::node::backup::folder::Kept;
-use crate::node::drain::Patience;
-use crate::node::etcd::Snapshot;
-use crate::node::kube::tokens::{TokenError, TokenSeen};
-use crate::node::release::{self, System};
 
 /// The services that this agent looks after.
 pub trait Units: Send + Sync {

@@ -1,13 +1,13 @@
 //! The only place where the domain's words meet protobuf's.
 
 use machine_config::Problems;
+use machine_node::conditions::Condition;
+use machine_node::error::chain;
+use machine_node::ledger::{Generation, LedgerError, State};
 use machined_proto::v1;
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::conditions::Condition;
-use crate::error::chain;
-use crate::ledger::{Generation, LedgerError, State};
 use crate::status;
 
 /// Bytes of problems sent along with a refusal. They travel in HTTP/2 trailers, which clients

@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use machine_config::{Bundle, MachineConfig};
+use machine_node::image::{self, Misfit};
 use tonic::Status;
 
 use super::convert;
 use crate::clock;
-use crate::image::{self, Misfit};
 
 /// Reads a document stream, or says every problem of it.
 pub(super) async fn read(bytes: Vec<u8>) -> Result<(String, Bundle), Status> {

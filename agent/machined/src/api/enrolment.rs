@@ -13,6 +13,9 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use machine_config::Bundle;
+use machine_node::install::Installer;
+use machine_node::ledger::{Acceptance, Ledger};
+use machine_node::sources::Found;
 use machined_proto::v1;
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
 use tokio::net::TcpListener;
@@ -21,19 +24,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-pub use anchor::Anchor;
-use attempts::{Attempts, Refusal};
-
 use super::audit::{Audit, Record};
 use super::authz::{Guard, Role};
 use super::limited::Limited;
 use super::peer::Peer;
 use super::tls::{Credentials, ServerTls};
 use super::{ApiError, complete, convert, document, peer_of, server};
-use crate::ledger::{Acceptance, Ledger};
-use crate::node::install::Installer;
-use crate::node::sources::Found;
 use crate::status::Board;
+pub use anchor::Anchor;
+use attempts::{Attempts, Refusal};
 
 const PROVE: &str = "/machine.v1.EnrolmentService/Prove";
 const ENROL: &str = "/machine.v1.EnrolmentService/Enrol";

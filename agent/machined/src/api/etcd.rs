@@ -5,6 +5,8 @@ pub(super) mod orders;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use machine_node::backup::folder::Kept;
+use machine_node::etcd::Snapshot;
 use machine_plan::maintenance_lock;
 use machine_plan::membership::{Member, MemberId, removal_refused};
 use machine_plan::observed::Probe;
@@ -12,8 +14,6 @@ use machined_proto::v1;
 use tonic::Status;
 
 use super::NodeControl;
-use crate::node::backup::folder::Kept;
-use crate::node::etcd::Snapshot;
 
 /// All members, as one with a vote lists them.
 pub(super) async fn members(control: &dyn NodeControl) -> Result<v1::EtcdMembersResponse, Status> {

@@ -90,7 +90,7 @@ impl Tail {
 
 // Carries the last missing number, so that whoever resumes after it misses nothing more.
 fn note(number: u64, message: String) -> Event {
-    let time_ms = crate::time::now_ms();
+    let time_ms = machine_node::time::now_ms();
     Event {
         number,
         time_ms,

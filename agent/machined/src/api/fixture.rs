@@ -7,6 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use machine_node::journal::Journal;
+use machine_node::ledger::Ledger;
+use machine_node::shutdown::ShutdownState;
+use machine_node::sources::fetch::Anybody;
+pub(crate) use machine_node::testing::cluster::*;
 use machine_pki::Issued;
 use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
@@ -19,24 +24,17 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::peer::{EXPORTER_LABEL, EXPORTER_LENGTH};
 use super::{Audit, Credentials, NodeControl, Parts};
-use crate::journal::Journal;
-use crate::ledger::Ledger;
-use crate::node::sources::fetch::Anybody;
-use crate::shutdown::ShutdownState;
 use crate::status::Board;
-pub(crate) use crate::testing::cluster::*;
 use crate::wake::Wake;
 pub(crate) use node_control::FakeNodeControl;
 
-impl TestCluster {
-    /// What the control plane presents itself with.
-    pub(crate) fn node(&self) -> Credentials {
-        let issued = self.machine("cp1");
-        Credentials {
-            certificate_pem: issued.certificate_pem,
-            key: issued.key,
-            client_authority_pem: Some(self.authority.certificate_pem().to_owned()),
-        }
+/// What the control plane presents itself with.
+pub(crate) fn credentials() -> Credentials {
+    let issued = cluster().machine("cp1");
+    Credentials {
+        certificate_pem: issued.certificate_pem,
+        key: issued.key,
+        client_authority_pem: Some(cluster().authority.certificate_pem().to_owned()),
     }
 }
 
@@ -74,7 +72,7 @@ pub(crate) async fn served_with(journal: std::path::PathBuf) -> Served {
         journal: Journal::with(journal),
     };
     let (listener, address) = listener().await;
-    let front = Arc::new(super::ServerTls::new(&cluster().node(), Arc::clone(&board)).unwrap());
+    let front = Arc::new(super::ServerTls::new(&credentials(), Arc::clone(&board)).unwrap());
     let stop = CancellationToken::new();
     let task = tokio::spawn(super::serve(
         listener,

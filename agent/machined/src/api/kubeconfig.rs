@@ -70,7 +70,7 @@ pub(super) fn make(
     };
     let issued = Authority::from_pem(AuthorityKind::Kubernetes, certificate, key)
         .and_then(|authority| authority.issue(&request, now))
-        .map_err(|e| Status::internal(crate::error::chain(&e)))?;
+        .map_err(|e| Status::internal(machine_node::error::chain(&e)))?;
     Ok(machine_plan::render::kubeconfig(
         config.cluster_name(),
         &config.control_plane_endpoint().url(),

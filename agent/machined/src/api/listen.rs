@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use machine_node::time::now_ms;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -18,7 +19,6 @@ use tonic::transport::server::Connected;
 
 use super::peer::{EXPORTER_LABEL, EXPORTER_LENGTH, Peer, PeerIdentity};
 use super::tls::ServerTls;
-use crate::time::now_ms;
 
 /// The longest a handshake may take. A guest under emulation needs about a second.
 const HANDSHAKE: Duration = Duration::from_secs(10);

@@ -2,38 +2,35 @@
 
 use futures_util::{Stream, StreamExt};
 use machine_config::{EtcdRunAs, MachineConfig, Scrubber};
+use machine_node::journal::{Journal, JournalError, Line};
+use machine_node::ledger::Ledger;
 use machined_proto::v1;
 use tonic::Status;
 
-use crate::journal::{Journal, JournalError, Line};
-use crate::ledger::Ledger;
+/// Lines as a request wants them.
+pub(super) fn logs(
+    journal: &Journal,
+    request: &v1::LogsRequest,
+) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
+    read(journal, &arguments(request)?)
+}
 
-impl Journal {
-    /// Lines as a request wants them.
-    pub(super) fn logs(
-        &self,
-        request: &v1::LogsRequest,
-    ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
-        self.told(&arguments(request)?)
-    }
+/// The kernel's lines of this boot.
+pub(super) fn dmesg(
+    journal: &Journal,
+    follow: bool,
+) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
+    let mut arguments = vec!["--dmesg".to_owned()];
+    arguments.extend(ending(follow, 0));
+    read(journal, &arguments)
+}
 
-    /// The kernel's lines of this boot.
-    pub(super) fn dmesg(
-        &self,
-        follow: bool,
-    ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
-        let mut arguments = vec!["--dmesg".to_owned()];
-        arguments.extend(ending(follow, 0));
-        self.told(&arguments)
-    }
-
-    fn told(
-        &self,
-        arguments: &[String],
-    ) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
-        let lines = self.run(arguments).map_err(|e| status(&e))?;
-        Ok(lines.map(|line| line.map(told).map_err(|e| status(&e))))
-    }
+fn read(
+    journal: &Journal,
+    arguments: &[String],
+) -> Result<impl Stream<Item = Result<v1::LogLine, Status>> + Send + use<>, Status> {
+    let lines = journal.run(arguments).map_err(|e| status(&e))?;
+    Ok(lines.map(|line| line.map(told).map_err(|e| status(&e))))
 }
 
 /// Knows the secrets of all configs that are kept, for logs may be older than the newest one; where that is not asked for, none.

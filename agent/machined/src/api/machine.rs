@@ -221,14 +221,20 @@ impl MachineService for Machine {
             self.has_log(&logs::unit(&request.unit)?).await?;
         }
         let scrubber = logs::scrubber(&self.parts.ledger, !request.raw);
-        self.stream(logs::scrubbed(self.parts.journal.logs(request)?, scrubber))
+        self.stream(logs::scrubbed(
+            logs::logs(&self.parts.journal, request)?,
+            scrubber,
+        ))
     }
 
     async fn dmesg(&self, request: Request<v1::DmesgRequest>) -> RpcResult<Self::DmesgStream> {
         let v1::DmesgRequest { follow, raw, .. } = *request.get_ref();
         authz::check_raw(&peer_of(&request)?, raw)?;
         let scrubber = logs::scrubber(&self.parts.ledger, !raw);
-        self.stream(logs::scrubbed(self.parts.journal.dmesg(follow)?, scrubber))
+        self.stream(logs::scrubbed(
+            logs::dmesg(&self.parts.journal, follow)?,
+            scrubber,
+        ))
     }
 
     async fn kubeconfig(

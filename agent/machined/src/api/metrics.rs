@@ -7,9 +7,9 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
+use machine_node::{etcd, pressure};
 
 use crate::metrics::{self, FORMAT};
-use crate::node::{etcd, pressure};
 use crate::status::Board;
 
 /// Where both are.
@@ -49,7 +49,7 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::api::fixture::{channel, cluster, served};
+    use crate::api::fixture::{channel, cluster, credentials, served};
 
     #[tokio::test]
     async fn readers_get_numbers_and_others_an_honest_refusal() {
@@ -85,8 +85,8 @@ mod tests {
         use tokio::net::TcpStream;
 
         use super::*;
-        use crate::conditions::{Condition, Kind, Source};
-        use crate::testing::{Process, Scratch, free_port, within};
+        use machine_node::conditions::{Condition, Kind, Source};
+        use machine_node::testing::{Process, Scratch, free_port, within};
 
         async fn asked(port: u16, query: &str) -> String {
             let asked = async {
@@ -126,7 +126,7 @@ mod tests {
             let scratch = Scratch::new();
             let at = |name: &str| scratch.path().join(name);
             let client = cluster().client("prometheus", "machined:reader");
-            let ca = cluster().node().client_authority_pem.unwrap();
+            let ca = credentials().client_authority_pem.unwrap();
             let config = format!(
                 "global: {{scrape_interval: 1s}}\nscrape_configs:\n- job_name: machined\n  scheme: https\n  \
                  tls_config: {{ca_file: ca.crt, cert_file: client.crt, key_file: client.key}}\n  \
@@ -139,7 +139,7 @@ mod tests {
                 ("client.key", client.key.expose()),
                 ("prometheus.yml", &config),
             ] {
-                crate::durable::replace(&at(name), text.as_bytes(), 0o600).unwrap();
+                machine_node::durable::replace(&at(name), text.as_bytes(), 0o600).unwrap();
             }
             let port = free_port();
             let mut prometheus = Command::new("prometheus");

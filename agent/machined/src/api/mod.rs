@@ -29,23 +29,22 @@ mod validity;
 
 use std::sync::Arc;
 
+use machine_node::journal::Journal;
+use machine_node::ledger::Ledger;
+use machine_node::shutdown::ShutdownState;
 use machined_proto::v1;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
+use crate::status::Board;
+use crate::wake::Wake;
 pub use audit::Audit;
 pub use control::NodeControl;
 pub use enrolment::{Anchor, Ended, first_config, maintain};
+use peer::Peer;
 pub use server::bind;
 pub use tls::{Credentials, ServerTls, TlsError};
-
-use crate::journal::Journal;
-use crate::ledger::Ledger;
-use crate::shutdown::ShutdownState;
-use crate::status::Board;
-use crate::wake::Wake;
-use peer::Peer;
 
 /// Why the API does not serve.
 #[derive(Debug, thiserror::Error)]

@@ -6,6 +6,7 @@ mod upgrade;
 
 use std::time::{Duration, SystemTime};
 
+use machine_node::conditions::Kind;
 use machine_pki::{Authority, AuthorityKind};
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
 use machine_plan::observed::Retire;
@@ -17,8 +18,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::Credentials;
-use super::fixture::{self, Served, channel, cluster, served};
-use crate::conditions::Kind;
+use super::fixture::{self, Served, channel, cluster, credentials, served};
 
 type MachineClient = MachineServiceClient<Channel>;
 
@@ -73,7 +73,7 @@ async fn a_client_of_ours_whose_time_is_another_casts_doubt_on_the_clock() {
     let ours = old();
     let shown = Credentials {
         client_authority_pem: Some(ours.certificate_pem().to_owned()),
-        ..cluster().node()
+        ..credentials()
     };
     served.front.replace(&shown).unwrap();
     let forged = fixture::admin_from(&old(), now - year);
@@ -590,7 +590,7 @@ async fn certificates_are_exchanged_while_serving() {
     before.version(v1::VersionRequest {}).await.unwrap();
     // Another authority altogether: the old one's clients keep only what they have.
     let other = Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap();
-    let mut fresh = cluster().node();
+    let mut fresh = credentials();
     fresh.client_authority_pem = Some(other.certificate_pem().to_owned());
     served.front.replace(&fresh).unwrap();
     let old = cluster().client("alice", "machined:admin");
@@ -603,7 +603,7 @@ async fn certificates_are_exchanged_while_serving() {
         .unwrap();
     before.version(v1::VersionRequest {}).await.unwrap();
 
-    let mut broken = cluster().node();
+    let mut broken = credentials();
     broken.key = machine_pki::Secret::new("no key".to_owned());
     assert!(served.front.replace(&broken).is_err());
     assert!(

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use machine_config::{Bundle, ComponentSource, MachineConfig};
+use machine_node::kube::tokens::{TokenError, TokenSeen};
 use machine_pki::{Secret, inspect_der, random_token};
 use machine_plan::render::{BootstrapToken, TOKEN_LIFETIME, is_token_id};
 use machined_proto::v1;
@@ -11,16 +12,13 @@ use rustls_pki_types::pem::PemObject;
 use tonic::Status;
 
 use super::NodeControl;
-use crate::node::kube::tokens::{TokenError, TokenSeen};
 
-impl From<TokenError> for Status {
-    fn from(error: TokenError) -> Self {
-        let message = error.to_string();
-        match error {
-            TokenError::Exists(_) => Self::already_exists(message),
-            TokenError::Unknown(_) => Self::not_found(message),
-            TokenError::Cluster { .. } => Self::unavailable(message),
-        }
+fn status(error: TokenError) -> Status {
+    let message = error.to_string();
+    match error {
+        TokenError::Exists(_) => Status::already_exists(message),
+        TokenError::Unknown(_) => Status::not_found(message),
+        TokenError::Cluster { .. } => Status::unavailable(message),
     }
 }
 
@@ -42,7 +40,7 @@ pub(super) fn asked(
         (false, seconds) => Some(now + Duration::from_secs(seconds.into())),
     };
     let token = match request.token.is_empty() {
-        true => random_token().map_err(|e| Status::internal(crate::error::chain(&e)))?,
+        true => random_token().map_err(|e| Status::internal(machine_node::error::chain(&e)))?,
         false => Secret::new(request.token),
     };
     let (description, usages) = (request.description, &request.usages);
@@ -60,7 +58,8 @@ pub(super) async fn create(
     let ca_hashes = ca_hashes(bundle)?;
     control
         .create_token(token.id().to_owned(), token.object())
-        .await?;
+        .await
+        .map_err(status)?;
     Ok(v1::CreateTokenResponse {
         token: token.token().expose().to_owned(),
         expires_ms: token.expires().map_or(0, written),
@@ -101,7 +100,7 @@ pub(super) async fn list(
     bundle: &Bundle,
 ) -> Result<v1::ListTokensResponse, Status> {
     control_plane(bundle)?;
-    let tokens = control.tokens().await?;
+    let tokens = control.tokens().await.map_err(status)?;
     Ok(v1::ListTokensResponse {
         tokens: tokens.into_iter().map(shown).collect(),
     })
@@ -120,7 +119,7 @@ pub(super) async fn delete(
             "a token's id is its first six characters, of a-z and 0-9",
         ));
     }
-    Ok(control.delete_token(id.to_owned()).await?)
+    control.delete_token(id.to_owned()).await.map_err(status)
 }
 
 /// How the audit log calls it.

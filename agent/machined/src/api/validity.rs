@@ -6,13 +6,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use machine_node::conditions::{Condition, Kind, Source};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::clock::day;
-use crate::conditions::{Condition, Kind, Source};
 use crate::status::Board;
 
 /// Asks another verifier, and tells the board what a refusal says of the clock.

@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use machine_node::ledger::Acceptance;
+use machine_node::testing::Scratch;
+use machine_node::testing::cluster::{cluster, enrolled};
 use machine_plan::observed::{NodeSeen, UnitSeen};
 use sha2::Digest;
 
 use super::*;
-use crate::ledger::Acceptance;
-use crate::testing::Scratch;
-use crate::testing::cluster::{cluster, enrolled};
 
 const IMAGE: &str = "v1.37.3";
 
@@ -235,8 +235,8 @@ fn what_an_earlier_release_ran_with_is_taken_for_good_once() {
     let body = body.replacen(&boot_id(), "another", 1);
     let digest = data_encoding::HEXLOWER.encode(&sha2::Sha256::digest(body.as_bytes()));
     let text = format!("machined-ledger/v1 sha256:{digest}\n{body}");
-    crate::durable::replace(&path, text.as_bytes(), 0o600).unwrap();
-    let ledger = crate::testing::cluster::ledger(scratch.path());
+    machine_node::durable::replace(&path, text.as_bytes(), 0o600).unwrap();
+    let ledger = machine_node::testing::cluster::ledger(scratch.path());
     let mut fallback = on(&ledger, IMAGE);
     assert!(fallback.has_run(Program::Kubelet, 2));
     assert!(!ends(&mut fallback, &entry));

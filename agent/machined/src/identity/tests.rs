@@ -1,5 +1,6 @@
+use machine_node::testing::cluster::{documents_on, enrolled};
+
 use super::*;
-use crate::testing::cluster::{documents_on, enrolled};
 
 #[tokio::test]
 async fn a_machine_goes_on_though_its_authority_has_not_begun() {

@@ -6,16 +6,15 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use machine_config::{ClusterSecrets, MachineIdentity};
+use machine_node::ledger::Entry;
+use machine_node::signer::{self, Link};
+use machine_node::{durable, kubelet};
 use machine_pki::leaf::Lifetime;
 use machine_pki::{Secret, inspect, is_current, issued_by, key_matches};
 use machined_proto::v1::CertificatePurpose;
 
 use super::{credentials, secrets};
 use crate::api::Credentials;
-use crate::durable;
-use crate::ledger::Entry;
-use crate::node::kubelet;
-use crate::node::signer::{self, Link};
 
 /// What the API shows until a control plane machine has signed: the kept identity
 /// or the enrolled one. With neither, a certificate nobody believes: the agent

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::medium::Medium;
+use machine_node::install::{Installer, Progress, choose, medium};
+use machine_node::{boot, disks, sources};
 use machine_plan::disks::{Disk, Holds};
 
-use crate::node::install::{Installer, Progress, choose, medium};
-use crate::node::{disks, sources};
+use crate::api;
 use crate::status::Board;
-use crate::{api, boot};
 
 /// Whoever wants to install an installed machine anew has this long to begin.
 const GRACE: Duration = Duration::from_secs(60);

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use machine_config::MachineConfig;
+use machine_node::etcd::cluster::EtcdClient;
+use machine_node::{endpoint, files};
 use machine_plan::observed::Probe;
 use machine_plan::order::EtcdVerb;
 
 use super::NodeControl;
 use super::etcd::STABILITY_RETRY;
-use crate::node::etcd::cluster::EtcdClient;
-use crate::node::{endpoint, files};
 
 /// How long a machine may take to make its certificates: less than a client waits for its answer (30 s), which
 /// would take a bootstrap that happens later for one that was refused.

@@ -3,17 +3,17 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_config::EncryptionKeys;
+use machine_node::backup::folder::{Folder, Kept};
+use machine_node::etcd::Snapshot;
+use machine_node::etcd::cluster::EtcdClient;
+use machine_node::etcd::data::Data;
+use machine_node::files;
 use machine_plan::observed::Probe;
 use machine_plan::recovery::Survey;
 use machine_plan::snapshot::Encrypted;
 
 use super::NodeControl;
 use crate::api::control::EtcdData;
-use crate::node::backup::folder::{Folder, Kept};
-use crate::node::etcd::Snapshot;
-use crate::node::etcd::cluster::EtcdClient;
-use crate::node::etcd::data::Data;
-use crate::node::files;
 
 impl EtcdData for NodeControl {
     fn snapshot(&self) -> BoxFuture<'_, Result<Snapshot, String>> {
@@ -62,7 +62,7 @@ impl EtcdData for NodeControl {
                 Probe::Absent => self
                     .ledger
                     .forget_bootstrap()
-                    .map_err(|e| crate::error::chain(&e)),
+                    .map_err(|e| machine_node::error::chain(&e)),
                 // It has been carried out, or nobody can tell.
                 _ => Ok(()),
             }

@@ -5,6 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use machine_config::EtcdRunAs;
+use machine_node::etcd::cluster::{self, EtcdClient, MembersReport};
+use machine_node::etcd::data::Data;
+use machine_node::etcd::member::HOME;
+use machine_node::kube::{ClusterAccess, Kube};
+use machine_node::time::now_ms;
+use machine_node::{endpoint, facts, files};
 use machine_plan::desired::ETCD;
 use machine_plan::etcd_health::EtcdSeen;
 use machine_plan::maintenance_lock::{self, LockSeen, MaintenanceLock, Purpose, Stand, stand};
@@ -14,12 +20,6 @@ use machine_plan::recovery::Survey;
 use tokio::time::Instant;
 
 use super::NodeControl;
-use crate::node::etcd::cluster::{self, EtcdClient, MembersReport};
-use crate::node::etcd::data::Data;
-use crate::node::etcd::member::HOME;
-use crate::node::kube::{ClusterAccess, Kube};
-use crate::node::{self, endpoint, facts, files};
-use crate::time::now_ms;
 
 /// How long the cluster's API is asked who else is there.
 const OTHERS: Duration = Duration::from_secs(5);
@@ -234,7 +234,7 @@ impl NodeControl {
             let removed = EtcdClient::default().remove(&self.voters()?, member).await;
             match removed {
                 Err(_) if Instant::now() < end => tokio::time::sleep(STABILITY_RETRY).await,
-                removed => return removed.map_err(|e| crate::error::chain(&e)),
+                removed => return removed.map_err(|e| machine_node::error::chain(&e)),
             }
         }
     }
@@ -271,7 +271,7 @@ impl NodeControl {
             holder: here.map_or("", Member::shown).to_owned(),
             member: own,
             purpose: maintenance_lock::purpose(purpose, own, over),
-            boot: crate::boot::boot_id(),
+            boot: machine_node::boot::boot_id(),
             since: ordered / 1000,
             order: Some(format!("{}-{ordered}", purpose.word())),
         };
@@ -284,7 +284,7 @@ impl NodeControl {
                 "cannot take the turn: other machines take it again and again".to_owned(),
             )),
             // It may have been taken all the same: then the next try finds it.
-            Err(error) => Err(MustStay::Unclear(crate::error::chain(&error))),
+            Err(error) => Err(MustStay::Unclear(machine_node::error::chain(&error))),
         }
     }
 
@@ -299,7 +299,7 @@ impl NodeControl {
         // nobody.
         let endpoint_answers = match &entry.bundle.secrets {
             Some(secrets) if etcd.members.is_empty() && config.role().has_node() => {
-                let own = Kube::default().ready(&node::access(&entry)).await;
+                let own = Kube::default().ready(&machine_node::access(&entry)).await;
                 own == Probe::Absent && endpoint::answers(config, secrets).await
             }
             _ => false,

@@ -2,12 +2,12 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use machine_node::etcd::cluster::{self, EtcdClient};
 use machine_plan::etcd_health::EtcdSeen;
 use machine_plan::membership::{Member, MemberId};
 
 use super::NodeControl;
 use crate::api::control::Members;
-use crate::node::etcd::cluster::{self, EtcdClient};
 
 impl Members for NodeControl {
     fn members(&self) -> BoxFuture<'_, Result<Vec<Member>, String>> {

@@ -1,31 +1,15 @@
 //! Down and up again.
 
-use std::time::Duration;
-
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use machine_node::drain::{self, Patience};
+use machine_node::kube::Kube;
+use machine_node::ledger::Witnesses;
+use machine_node::{logind, neighbours};
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
-use zbus_systemd::login1::ManagerProxy;
 
 use super::{NodeControl, take_back};
 use crate::api::control::Power;
-use crate::ledger::Witnesses;
-use crate::node::drain::{self, Patience};
-use crate::node::kube::Kube;
-use crate::node::{self, neighbours};
-
-/// How long logind may take to say that this machine goes down. One that hangs must not keep a machine that
-/// has let go of everything from taking it back, nor its turn from the others.
-const LOGIND: Duration = Duration::from_secs(30);
-
-impl NodeControl {
-    async fn login(&self) -> Result<ManagerProxy<'static>, String> {
-        let manager = async { ManagerProxy::new(&self.systemd.connection().await?).await };
-        manager
-            .await
-            .map_err(|e| format!("cannot reach logind: {e}"))
-    }
-}
 
 impl Power for NodeControl {
     fn drain(&self, patience: Patience) -> BoxFuture<'_, Result<(), String>> {
@@ -44,7 +28,7 @@ impl Power for NodeControl {
             let name = entry.bundle.config.hostname().to_string();
             let kube = Kube::default();
             let client = async {
-                let access = node::access_going_down(&entry).await;
+                let access = machine_node::access_going_down(&entry).await;
                 kube.client(&access)
             };
             let tell = |message: String| {
@@ -66,9 +50,9 @@ impl Power for NodeControl {
             }
             let name = entry.bundle.config.hostname().to_string();
             let kube = Kube::default();
-            let client = kube.client(&node::access_going_down(&entry).await);
+            let client = kube.client(&machine_node::access_going_down(&entry).await);
             let done = drain::call_off(client, &name).await;
-            done.map_err(|e| crate::error::chain(&e))
+            done.map_err(|e| machine_node::error::chain(&e))
         }
         .boxed()
     }
@@ -92,9 +76,7 @@ impl Power for NodeControl {
     fn reboot(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
             self.release().await;
-            let manager = self.login().await?;
-            let asked = tokio::time::timeout(LOGIND, manager.reboot(false)).await;
-            asked_of_logind("reboot", asked)
+            logind::reboot(&self.systemd).await
         }
         .boxed()
     }
@@ -102,27 +84,12 @@ impl Power for NodeControl {
     fn shutdown(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
             self.release().await;
-            let manager = self.login().await?;
-            let asked = tokio::time::timeout(LOGIND, manager.power_off(false)).await;
-            asked_of_logind("power off", asked)
+            logind::power_off(&self.systemd).await
         }
         .boxed()
     }
 
     fn witnesses(&self) -> BoxFuture<'_, Witnesses> {
         neighbours::witnesses(&self.ledger).boxed()
-    }
-}
-
-fn asked_of_logind(
-    what: &str,
-    asked: Result<Result<(), zbus::Error>, tokio::time::error::Elapsed>,
-) -> Result<(), String> {
-    match asked {
-        Ok(said) => said.map_err(|e| format!("cannot {what} this machine: {e}")),
-        Err(_) => Err(format!(
-            "cannot {what} this machine: logind has not answered within {} s",
-            LOGIND.as_secs()
-        )),
     }
 }

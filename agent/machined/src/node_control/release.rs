@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use machine_node::{LEAVING, facts, files};
 use machine_plan::render::leaving_set;
 use tokio::process::Command;
 
 use super::NodeControl;
-use crate::node::{LEAVING, facts, files};
 
 /// The longest that keepalived may take to let the virtual IP go, and how often that is looked at.
 const RELEASE: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ impl NodeControl {
         }
         if let Err(error) = files::set_note(Path::new(LEAVING), "") {
             self.board
-                .emit("order", "virtual IP", crate::error::chain(&error));
+                .emit("order", "virtual IP", machine_node::error::chain(&error));
             return;
         }
         let gone = async {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use machine_node::kube::Kube;
+use machine_node::ledger::Entry;
+use machine_node::{NodeError, kubelet, retire};
+
 use super::NodeControl;
-use crate::ledger::Entry;
-use crate::node::kube::Kube;
-use crate::node::{self, NodeError, kubelet, retire};
 
 /// Between two looks at whether kubelet runs.
 const KUBELET_LOOKS: Duration = Duration::from_secs(1);
@@ -19,7 +20,7 @@ impl NodeControl {
         };
         let ended = async {
             retire::controllers_end().await?;
-            let client = Kube::default().client(&node::access(&entry));
+            let client = Kube::default().client(&machine_node::access(&entry));
             retire::give_leases_up(client, entry.bundle.config.hostname().as_str()).await
         };
         self.while_kubelet_runs(ended).await
@@ -30,7 +31,7 @@ impl NodeControl {
         let Some(entry) = self.control_plane() else {
             return Ok(());
         };
-        let (kube, access) = (Kube::default(), node::access(&entry));
+        let (kube, access) = (Kube::default(), machine_node::access(&entry));
         let ended = retire::api_server_ends(&kube, &access);
         self.while_kubelet_runs(ended).await
     }
@@ -53,7 +54,7 @@ impl NodeControl {
             }
         };
         let ended = retire::unless_left_alone(ended, away).await;
-        ended.map_err(|e| crate::error::chain(&e))
+        ended.map_err(|e| machine_node::error::chain(&e))
     }
 
     fn control_plane(&self) -> Option<Arc<Entry>> {

@@ -1,11 +1,11 @@
 //! What becomes of Kubernetes Secrets where a key goes.
 
 use machine_config::EncryptionKeys;
+use machine_node::etcd::cluster::{EtcdClient, secrets_below};
+use machine_node::files;
 use machine_plan::observed::Probe;
 
 use super::NodeControl;
-use crate::node::etcd::cluster::{EtcdClient, secrets_below};
-use crate::node::files;
 
 impl NodeControl {
     /// The names of Secrets that none of these keys opens. An etcd outside the cluster is not asked.

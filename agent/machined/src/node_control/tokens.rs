@@ -2,13 +2,12 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use machine_node::kube::tokens::{self, TokenError, TokenSeen};
+use machine_node::kube::{Kube, KubeClient};
 use serde_json::Value;
 
 use super::NodeControl;
 use crate::api::control::Tokens;
-use crate::node;
-use crate::node::kube::tokens::{self, TokenError, TokenSeen};
-use crate::node::kube::{Kube, KubeClient};
 
 impl NodeControl {
     /// The cluster's API, for what is done with tokens.
@@ -24,7 +23,9 @@ impl NodeControl {
         };
         let entry = self.ledger.current();
         let entry = entry.ok_or_else(|| fail("there is no config".to_owned()))?;
-        Kube::default().client(&node::access(&entry)).map_err(fail)
+        Kube::default()
+            .client(&machine_node::access(&entry))
+            .map_err(fail)
     }
 }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
+use machine_node::release::{self, Progress, System};
+use machine_node::systemd::Systemd;
+use machine_node::{neighbours, trial};
 use machine_plan::observed::Probe;
 use machine_plan::trial::Works;
 
 use super::NodeControl;
 use crate::api::control::Versions;
-use crate::node::release::{self, Progress, System};
-use crate::node::systemd::Systemd;
-use crate::node::{self, neighbours, trial};
 
 const WRITES: &str = "machined-release@write.service";
 
@@ -86,13 +86,16 @@ impl Versions for NodeControl {
         async { trial::works(neighbours::witnesses(&self.ledger).await).await }.boxed()
     }
 
-    fn write_release(&self) -> BoxStream<'static, Result<node::release::Progress, String>> {
+    fn write_release(&self) -> BoxStream<'static, Result<machine_node::release::Progress, String>> {
         write(self.systemd.clone())
     }
 
-    fn start_version(&self, order: node::release::Order) -> BoxFuture<'_, Result<(), String>> {
+    fn start_version(
+        &self,
+        order: machine_node::release::Order,
+    ) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            node::release::order(&order).map_err(|e| format!("{e:#}"))?;
+            machine_node::release::order(&order).map_err(|e| format!("{e:#}"))?;
             tell_boot_loader(&self.systemd, "start").await
         }
         .boxed()

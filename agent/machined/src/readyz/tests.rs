@@ -3,10 +3,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream;
+use machine_node::testing::api_server::ApiServer;
 use tokio::sync::Notify;
 
 use super::*;
-use crate::testing::api_server::ApiServer;
 
 /// Far more patient than the test: who waits for that long has not seen that it hangs.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 
+use machine_node::{disk_space, etcd, facts, routes};
 use machine_plan::observed::{Probe, Route};
 use machine_plan::render::ETCD_ARGUMENTS;
 
-use crate::node::{disk_space, etcd, facts, routes};
 use crate::wake::Wake;
 use crate::watch::short_of;
 

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use machine_config::MachineConfig;
+use machine_node::conditions::{Condition, Kind};
+use machine_node::image::Misfit;
 use machine_plan::desired::ETCD;
 use machine_plan::etcd_health::NOSPACE;
 use machine_plan::observed::{Observed, Probe, Room, SlowWrites};
@@ -12,8 +14,6 @@ use machine_plan::stages::Stage;
 
 use super::kernel::KernelRefusal;
 use crate::clock;
-use crate::conditions::{Condition, Kind};
-use crate::image::Misfit;
 use crate::status::StageStatus;
 
 /// Less than this is hardly any room …

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use machine_node::conditions::Kind;
 use machine_plan::desired::ETCD;
 use machine_plan::etcd_health::Told;
 use machine_plan::membership::{MemberId, Membership};
@@ -9,7 +10,6 @@ use machine_plan::observed::{EndpointSilence, Observed, Probe, Room, SlowWrites,
 
 use super::*;
 use crate::clock;
-use crate::conditions::Kind;
 use crate::status::{Board, StageStatus};
 
 fn look<'a>(observed: &'a Observed, change: impl FnOnce(&mut Look<'a>)) -> Vec<Condition> {
@@ -151,7 +151,7 @@ fn rules_that_are_not_loaded_have_a_name_of_their_own() {
 
 #[test]
 fn a_config_for_another_image_says_what_to_write() {
-    let misfit = crate::image::Misfit {
+    let misfit = machine_node::image::Misfit {
         why: "v1.36.8 does not fit this system's image, which has Kubernetes v1.37.3".to_owned(),
         instead: "v1.37.3".to_owned(),
     };

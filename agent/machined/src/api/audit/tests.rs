@@ -51,7 +51,7 @@ async fn large_files_are_put_aside_and_old_ones_go() {
     let audit = Audit::new(&path, Arc::new(Board::default()));
     let full = vec![b'x'; usize::try_from(ROTATE_AT).unwrap()];
     for _ in 0..KEPT + 2 {
-        crate::durable::replace(&path, &full, 0o600).unwrap();
+        machine_node::durable::replace(&path, &full, 0o600).unwrap();
         audit.append(record()).await.unwrap();
     }
     let mut names: Vec<_> = std::fs::read_dir(directory.path())
@@ -90,7 +90,7 @@ async fn what_cannot_be_written_is_told() {
 async fn half_a_line_is_left_behind() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
-    crate::durable::replace(&path, b"{\"time_ms\":17", 0o600).unwrap();
+    machine_node::durable::replace(&path, b"{\"time_ms\":17", 0o600).unwrap();
     let audit = Audit::new(&path, Arc::new(Board::default()));
     audit.append(record()).await.unwrap();
     audit.append(record()).await.unwrap();

@@ -166,5 +166,5 @@ fn the_threat_model_says_who_may_call_what() {
         let its: Vec<_> = its.iter().map(|one| format!("`{one}`")).collect();
         table += &format!("| {who} | {} |\n", its.join(", "));
     }
-    crate::testing::stands_in_the_manual("threat-model.md", "roles", &table);
+    machine_node::testing::stands_in_the_manual("threat-model.md", "roles", &table);
 }

@@ -102,7 +102,7 @@ async fn refused_and_dry_requests_leave_a_pending_try_alone() {
     };
     let done = applied(&ledger, attempt).await.unwrap();
     assert_eq!(done.response.generation, 2);
-    assert!(done.response.revert_at_ms > crate::time::now_ms() + 590_000);
+    assert!(done.response.revert_at_ms > machine_node::time::now_ms() + 590_000);
     assert_eq!(ledger.pending_try().unwrap().0, 2);
 
     let dry = v1::ApplyConfigRequest {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use machine_config::DiskSelector;
+use machine_node::disks;
+use machine_node::install::{self, Installer, Progress};
+use machine_node::ledger::Acceptance;
 use machine_plan::disks::{Disk, Holds};
 use machined_proto::v1;
 use tonic::Status;
 
 use super::{convert, read_first};
-use crate::ledger::Acceptance;
-use crate::node::disks;
-use crate::node::install::{self, Installer, Progress};
 
 /// What a caller hears.
 pub type Answers = BoxStream<'static, Result<v1::InstallResponse, Status>>;

@@ -8,7 +8,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::*;
-use crate::api::fixture::{self, channel, cluster};
+use crate::api::fixture::{self, channel, cluster, credentials};
 use crate::status::Board;
 
 type Codes = Arc<std::sync::Mutex<Vec<EnrolmentCode>>>;
@@ -312,7 +312,7 @@ async fn a_used_code_is_refused() {
 }
 
 fn anchor() -> Anchor {
-    Anchor::Credential(cluster().node())
+    Anchor::Credential(credentials())
 }
 
 #[tokio::test]

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use machine_node::etcd::cluster::unread_of;
+use machine_node::ledger::Ledger;
 use machine_plan::maintenance_lock::Purpose;
 use machine_plan::membership::{Member, MemberId, discard_refused, removal_refused};
 use machine_plan::observed::Probe;
@@ -22,8 +24,6 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::{NodeControl, convert};
-use crate::ledger::Ledger;
-use crate::node::etcd::cluster::unread_of;
 
 /// A snapshot's database comes in pages, and its digest behind them.
 const PAGE: u64 = 512;
@@ -231,7 +231,7 @@ pub(in crate::api) async fn receive(
     write(&part.0, wish, parts).await?;
     let kept = tokio::fs::rename(&part.0, &path).await;
     let synced = kept.and_then(|()| match path.parent() {
-        Some(folder) => crate::durable::sync(folder),
+        Some(folder) => machine_node::durable::sync(folder),
         None => Ok(()),
     });
     synced.map_err(|e| Status::internal(format!("cannot keep the snapshot: {e}")))
@@ -292,7 +292,7 @@ async fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cluster;
+    use machine_node::testing::cluster;
 
     fn snapshot(data: &[u8]) -> (Vec<u8>, v1::EtcdRecoverWish) {
         let bytes = [data, &Sha256::digest(data)[..]].concat();
@@ -318,7 +318,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_whole_snapshot_is_kept() {
-        let scratch = crate::testing::Scratch::new();
+        let scratch = machine_node::testing::Scratch::new();
         let ledger = cluster::ledger(scratch.path());
         let (bytes, wish) = snapshot(&[7; 1024]);
         let path = ledger.etcd_snapshot(&wish.sha256);

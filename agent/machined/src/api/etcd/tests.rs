@@ -1,3 +1,7 @@
+use machine_node::backup::folder::Folder;
+use machine_node::ledger::Acceptance;
+use machine_node::testing::Scratch;
+use machine_node::testing::backups::{kept, put};
 use machine_plan::etcd_health::{EtcdSeen, MemberSeen, Told};
 use machine_plan::membership::{Member, MemberId};
 use machine_plan::observed::Probe;
@@ -9,10 +13,6 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::api::fixture::{Served, channel, cluster, served};
-use crate::ledger::Acceptance;
-use crate::node::backup::folder::Folder;
-use crate::node::backup::tests::{kept, put};
-use crate::testing::Scratch;
 
 const MIB: u64 = 1 << 20;
 
@@ -433,7 +433,7 @@ async fn copies_are_listed_for_readers_and_given_to_admins_by_name_alone() {
     let (old, new) = (kept(1_800_000_000), kept(1_800_003_600));
     put(&folder, &old);
     put(&folder, &new);
-    crate::durable::replace(&scratch.path().join("secret.db"), b"mine", 0o600).unwrap();
+    machine_node::durable::replace(&scratch.path().join("secret.db"), b"mine", 0o600).unwrap();
     *served.control.backups.lock().unwrap() = Some(folder);
 
     let reader = cluster().client("bob", "machined:reader");

@@ -5,7 +5,7 @@ use super::*;
 fn journal(directory: &tempfile::TempDir, script: &str) -> Journal {
     let path = directory.path().join("journalctl");
     let text = format!("#!/bin/sh\n{script}\n");
-    crate::durable::replace(&path, text.as_bytes(), 0o755).unwrap();
+    machine_node::durable::replace(&path, text.as_bytes(), 0o755).unwrap();
     Journal::with(path)
 }
 
@@ -77,7 +77,7 @@ not json
 {"_SYSTEMD_UNIT":"init.scope","UNIT":"containerd.service","MESSAGE":null}
 END"#,
     );
-    let lines = all(journal.dmesg(false).unwrap()).await;
+    let lines = all(dmesg(&journal, false).unwrap()).await;
     let lines: Vec<_> = lines.into_iter().map(Result::unwrap).collect();
     assert_eq!(lines.len(), 3);
     assert_eq!(
@@ -103,7 +103,7 @@ async fn a_huge_record_is_passed_over_and_the_next_is_read() {
     let directory = tempfile::tempdir().unwrap();
     let script = r#"printf '{"MESSAGE":"'; head -c 600000 /dev/zero | tr '\0' x; echo '"}'
 echo '{"MESSAGE":"next"}'"#;
-    let lines = all(journal(&directory, script).dmesg(false).unwrap()).await;
+    let lines = all(dmesg(&journal(&directory, script), false).unwrap()).await;
     let messages: Vec<_> = lines
         .into_iter()
         .map(|line| line.unwrap().message)
@@ -115,7 +115,7 @@ echo '{"MESSAGE":"next"}'"#;
 async fn complaints_reach_the_caller() {
     let directory = tempfile::tempdir().unwrap();
     let journal = journal(&directory, "echo 'no such boot' >&2; exit 1");
-    let lines = all(journal.dmesg(false).unwrap()).await;
+    let lines = all(dmesg(&journal, false).unwrap()).await;
     let status = lines.into_iter().next().unwrap().unwrap_err();
     assert_eq!(status.message(), "journalctl: no such boot");
 }
@@ -128,7 +128,7 @@ async fn the_program_ends_with_the_stream() {
         "echo $$ > {}; echo '{{\"MESSAGE\":\"one\"}}'; exec sleep 600",
         pid.display()
     );
-    let mut stream = Box::pin(journal(&directory, &script).dmesg(true).unwrap());
+    let mut stream = Box::pin(dmesg(&journal(&directory, &script), true).unwrap());
     assert_eq!(stream.next().await.unwrap().unwrap().message, "one");
     let pid = std::fs::read_to_string(pid).unwrap();
     let process = std::path::PathBuf::from(format!("/proc/{}", pid.trim()));
@@ -148,7 +148,7 @@ async fn the_program_ends_with_the_stream() {
 #[tokio::test]
 async fn logs_that_are_handed_on_hold_no_secret_of_a_config() {
     let directory = tempfile::tempdir().unwrap();
-    let ledger = crate::testing::cluster::configured(directory.path());
+    let ledger = machine_node::testing::cluster::configured(directory.path());
     let entry = ledger.current().unwrap();
     let secrets = entry.bundle.secrets.as_ref().unwrap();
     let token = secrets.bootstrap_token.as_ref().unwrap().expose();
@@ -160,7 +160,7 @@ async fn logs_that_are_handed_on_hold_no_secret_of_a_config() {
         (true, "joins with <redacted>".to_owned()),
         (false, format!("joins with {token}")),
     ] {
-        let lines = journal.dmesg(false).unwrap();
+        let lines = dmesg(&journal, false).unwrap();
         let lines = all(scrubbed(lines, scrubber(&ledger, redact))).await;
         assert_eq!(lines[0].as_ref().unwrap().message, expected);
     }

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use machine_node::drain::Patience;
+use machine_node::release;
+use machine_node::shutdown::ShutdownOrder;
 use machine_plan::maintenance_lock::Purpose;
 use machine_plan::observed::Retire;
 use machined_proto::v1;
@@ -12,9 +15,6 @@ use super::Machine;
 use crate::api::NodeControl;
 use crate::api::audit::Record;
 use crate::api::peer::Peer;
-use crate::node::drain::Patience;
-use crate::node::release;
-use crate::shutdown::ShutdownOrder;
 use crate::status::Board;
 use crate::wake::Wake;
 

@@ -1,6 +1,10 @@
 //! What the machine is, and how.
 
 use machine_config::MachineConfig;
+use machine_node::conditions::Kind;
+use machine_node::ledger::{Generation, State};
+use machine_node::time::now_ms;
+use machine_node::{boot, facts, kernel_arguments, release};
 use machine_plan::maintenance_lock::Purpose;
 use machine_plan::until_boot::{Booted, UntilBoot, until_boot};
 use machined_proto::v1;
@@ -9,12 +13,6 @@ use tonic::Status;
 use super::Machine;
 use super::upgrade::versions;
 use crate::api::{convert, logs};
-use crate::boot;
-use crate::conditions::Kind;
-use crate::ledger::{Generation, State};
-use crate::node::release;
-use crate::node::{facts, kernel_arguments};
-use crate::time::now_ms;
 
 impl Machine {
     pub(super) fn what_it_is(&self) -> v1::VersionResponse {

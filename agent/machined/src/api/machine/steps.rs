@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
+use machine_node::ledger::OrderState;
 use machined_proto::v1;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,6 @@ use super::{Machine, RpcResult};
 use crate::api::audit::Record;
 use crate::api::peer::Peer;
 use crate::api::{convert, document, logs};
-use crate::ledger::OrderState;
 
 /// This agent's own unit: a restart ends the call that asks for it.
 const AGENT: &str = "machined.service";

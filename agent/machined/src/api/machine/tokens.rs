@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use machine_node::ledger::Entry;
 use machined_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::{Machine, RpcResult};
 use crate::api::audit::Record;
 use crate::api::{complete, peer_of, tokens};
-use crate::ledger::Entry;
 
 impl Machine {
     fn current(&self) -> Result<Arc<Entry>, Status> {

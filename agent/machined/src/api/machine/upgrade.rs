@@ -5,6 +5,8 @@ use std::path::Path;
 use data_encoding::HEXLOWER;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
+use machine_node::release::{self, System};
+use machine_node::{durable, image};
 use machine_pki::{PublicKeys, Signed};
 use machine_plan::maintenance_lock::Purpose;
 use machine_plan::release::{Here, Manifest, Part, Version, refusals};
@@ -23,9 +25,6 @@ use super::power;
 use crate::api::audit::Record;
 use crate::api::etcd::orders::SILENCE;
 use crate::api::peer::Peer;
-use crate::durable;
-use crate::image;
-use crate::node::release::{self, System};
 
 /// What a caller hears.
 pub(super) type Answers = BoxStream<'static, Result<v1::PrepareUpgradeResponse, Status>>;
@@ -339,7 +338,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_was_signed_is_kept_however_it_is_cut() {
-        let scratch = crate::testing::Scratch::new();
+        let scratch = machine_node::testing::Scratch::new();
         let folder = scratch.path().join("release");
         let (one, two) = (vec![1; 1000], vec![2; 37]);
         let manifest = manifest(&[("a", &one), ("b", &two)]);

@@ -144,7 +144,7 @@ async fn secrets_are_taken_out_of_logs_unless_an_admin_wants_them() {
         "#!/bin/sh\necho '{{\"MESSAGE\":\"it is {}\"}}'\n",
         key.expose()
     );
-    crate::durable::replace(&journal, script.as_bytes(), 0o755).unwrap();
+    machine_node::durable::replace(&journal, script.as_bytes(), 0o755).unwrap();
     let served = fixture::served_with(journal).await;
     for (organization, raw, expected) in [
         (

@@ -2,11 +2,11 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use data_encoding::{BASE64, HEXLOWER};
+use machine_node::release::System;
 use machined_proto::v1::prepare_upgrade_request::Part;
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::node::release::System;
 
 const USR: &[u8] = b"a system";
 const IMAGE: &[u8] = b"a kernel image";
@@ -56,7 +56,7 @@ fn public(key: &Ed25519KeyPair) -> String {
 async fn machine(key: &Ed25519KeyPair) -> (Served, tempfile::TempDir) {
     let (served, folder) = (served().await, tempfile::tempdir().unwrap());
     let roots = folder.path().join("roots.pem");
-    crate::durable::replace(&roots, public(key).as_bytes(), 0o600).unwrap();
+    machine_node::durable::replace(&roots, public(key).as_bytes(), 0o600).unwrap();
     *served.control.system.lock().unwrap() = System {
         running: "1.1.0".parse().unwrap(),
         own_disk: true,

@@ -1,5 +1,6 @@
+use machine_node::testing::cluster::cluster;
+
 use super::*;
-use crate::testing::cluster::cluster;
 
 fn bundle() -> Bundle {
     machine_config::read(cluster().control_plane.as_bytes()).unwrap()

@@ -1,0 +1,131 @@
+//! Copies of etcd's data, as the reconciler sees them: begun here, taken and sent by units.
+
+use std::time::Duration;
+
+use machine_plan::backup::{BackupsSeen, Failure, RecordSeen, RunEnd, Runs};
+use machine_plan::membership::MemberId;
+use machine_plan::observed::Probe;
+
+use super::folder::Folder;
+use super::job::{Job, Work};
+use super::{SENDS, TAKES};
+use crate::conditions::{Condition, Kind};
+use crate::ledger::Entry;
+use crate::time::now_ms;
+use crate::{Node, NodeError, facts, files};
+
+/// For so long after its start a unit may not have begun.
+const BEGINS: Duration = Duration::from_secs(10);
+
+impl Node {
+    /// What there is to see. `sends`: whether the config has storage for them. What was wrong with that of another config is
+    /// over.
+    pub(crate) async fn backups(&self, record: Probe<RecordSeen>, sends: bool) -> BackupsSeen {
+        BackupsSeen {
+            record,
+            taking: self.runs(&TAKES).await,
+            sending: match sends {
+                true => self.runs(&SENDS).await,
+                false => Runs::default(),
+            },
+        }
+    }
+
+    /// systemd is asked only while one runs.
+    async fn runs(&self, work: &Work) -> Runs {
+        let runs = work.runs();
+        let running = runs.last.as_ref().filter(|run| run.ended.is_none());
+        let since = running.map(|run| Duration::from_secs(run.began));
+        if since.is_none_or(|began| crate::boot::uptime() <= began + BEGINS) {
+            return runs;
+        }
+        let seen = self.systemd.unit(work.unit).await;
+        let runs_still = seen
+            .seen()
+            .is_none_or(|unit| unit.active_state == "activating");
+        // It may have ended while systemd was asked.
+        let mut runs = work.runs();
+        if let Some(run) = runs.last.as_mut().filter(|run| run.ended.is_none())
+            && !runs_still
+        {
+            let end = broken_off(work);
+            run.ended = Some(end.clone());
+            runs.end = Some(end);
+        }
+        runs
+    }
+
+    /// Has one taken, or sent. Nobody waits for it: its end wakes the loop.
+    pub(crate) async fn begin_backup(
+        &self,
+        entry: &Entry,
+        member: MemberId,
+        (take, over): (bool, Option<i64>),
+    ) -> Result<(), NodeError> {
+        let config = &entry.bundle.config;
+        let secrets = entry.bundle.secrets.as_ref();
+        let host = self.facts(entry);
+        let by = |url: &str| machine_plan::render::proxy_for(config, &host, secrets, url);
+        let own = (member, facts::look(config).node_ip);
+        let Some(job) = Job::new(config, secrets, own, over, by) else {
+            return Ok(());
+        };
+        let text = job.written().map_err(|error| NodeError::Etcd {
+            operation: "begin",
+            object: "a copy of its data".to_owned(),
+            why: format!("{error:#}"),
+        })?;
+        let folder = Folder::default();
+        folder.make().map_err(|source| NodeError::File {
+            operation: "make",
+            path: folder.to_string(),
+            source,
+        })?;
+        let work = if take { &TAKES } else { &SENDS };
+        files::set_note(&work.path(), text.expose())?;
+        self.systemd.begin(work.unit).await
+    }
+}
+
+/// Of one whose program has said nothing.
+fn broken_off(work: &Work) -> RunEnd {
+    let unit = work.unit.trim_end_matches(".service");
+    let failure = |what: &str| Failure {
+        why: format!("{what} was broken off: its program ended without a word"),
+        next: format!("machinectl logs {unit}"),
+    };
+    let end = RunEnd {
+        at: now_ms() / 1000,
+        ..RunEnd::default()
+    };
+    match work.unit == SENDS.unit {
+        true => RunEnd {
+            unsent: Some(failure("sending")),
+            ..end
+        },
+        false => RunEnd {
+            failed: Some(failure("the copy")),
+            ..end
+        },
+    }
+}
+
+/// What is wrong with them, until one is proven here or by another machine, and sent.
+pub fn conditions(seen: &BackupsSeen) -> Vec<Condition> {
+    let last = seen
+        .record
+        .seen()
+        .and_then(|seen| seen.record.last.as_ref());
+    let later = |end: &&RunEnd| last.is_none_or(|last| last.taken <= end.at);
+    let taking = seen.taking.end.iter().filter(later);
+    let taking = taking.flat_map(|end| &end.failed).map(|one| ("etcd", one));
+    let sending = seen.sending.end.iter();
+    let sending = sending.flat_map(|end| end.unsent.iter().chain(&end.unpruned));
+    let wrong = |(object, failure): (&str, &Failure)| {
+        Condition::new(Kind::BackupFailed, object, &failure.why).next(&failure.next)
+    };
+    taking
+        .chain(sending.map(|one| ("storage", one)))
+        .map(wrong)
+        .collect()
+}

@@ -1,0 +1,87 @@
+//! Why an effect on the machine did not happen.
+
+/// Why an effect did not happen. Names the operation and the object.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// A file could not be changed.
+    #[error("cannot {operation} {path}: {source}")]
+    File {
+        /// In words.
+        operation: &'static str,
+        /// Which.
+        path: String,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// systemd refused or did not answer.
+    #[error("cannot {operation} {unit}: {why}")]
+    Unit {
+        /// In words.
+        operation: &'static str,
+        /// Full name.
+        unit: String,
+        /// Why.
+        why: String,
+    },
+    /// A leaf could not be made.
+    #[error("cannot issue {leaf}: {why}")]
+    Leaf {
+        /// Its name.
+        leaf: String,
+        /// Why.
+        why: String,
+    },
+    /// The cluster's API refused or did not answer.
+    #[error("cannot {operation} {object}: {why}")]
+    Kube {
+        /// In words.
+        operation: &'static str,
+        /// Kind and name.
+        object: String,
+        /// Why.
+        why: String,
+    },
+    /// etcd's cluster refused or did not answer.
+    #[error("cannot {operation} {object}: {why}")]
+    Etcd {
+        /// In words.
+        operation: &'static str,
+        /// Which member.
+        object: String,
+        /// Why.
+        why: String,
+    },
+    /// The kernel refused a route.
+    #[error("cannot set the route {object}: {why}")]
+    Route {
+        /// Which.
+        object: String,
+        /// Why.
+        why: String,
+    },
+    /// The kernel keeps an interface.
+    #[error("cannot remove the interface {name}: {why}")]
+    Link {
+        /// Its name.
+        name: String,
+        /// Why.
+        why: String,
+    },
+    /// The ledger could not be written.
+    #[error(transparent)]
+    Ledger(#[from] crate::ledger::LedgerError),
+}
+
+/// An error and its causes in one line.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(inner) = cause {
+        let inner_text = inner.to_string();
+        if !text.ends_with(&inner_text) {
+            text = format!("{text}: {inner_text}");
+        }
+        cause = inner.source();
+    }
+    text
+}

@@ -1,0 +1,341 @@
+//! One machine with the real planner, ledger and etcd: what its agent looks at, and does.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Mutex;
+
+use machine_config::Bundle;
+use machine_plan::action::Action;
+use machine_plan::desired::Desired;
+use machine_plan::facts::HostFacts;
+use machine_plan::files::RenderedFile;
+use machine_plan::membership::Member;
+use machine_plan::observed::{FileSeen, Observed, Probe, Restored};
+use machine_plan::order::EtcdVerb;
+use machine_plan::stages::{Stage, verdict};
+use machine_plan::verdict::Verdict;
+
+use crate::etcd::cluster::{EtcdClient, EtcdPeers, MembersReport, remembered};
+use crate::etcd::data::Data;
+use crate::ledger::{Ledger, OrderState};
+use crate::testing::control_plane::{Ports, arguments, below, etcd_program, place};
+use crate::testing::etcdutl::restore;
+use crate::testing::{Process, Scratch};
+use crate::{NodeError, files};
+
+/// What an agent does beside its files.
+pub(super) struct EtcdMachine {
+    pub(super) name: String,
+    /// Its own, and the one before: a member listens there until it is started anew.
+    pub(super) addresses: Mutex<(IpAddr, Option<IpAddr>)>,
+    /// Where the cluster's API knows others; it has no part in this test.
+    pub(super) others: Mutex<BTreeSet<IpAddr>>,
+    pub(super) bundle: Bundle,
+    pub(super) scratch: Scratch,
+    pub(super) ledger: Ledger,
+    pub(super) cluster: EtcdClient,
+    pub(super) ports: Ports,
+    pub(super) data: Data,
+    /// Its last verdict that was no action.
+    pub(super) said: Mutex<String>,
+}
+
+impl EtcdMachine {
+    pub(super) fn path(&self, path: &str) -> String {
+        below(self.scratch.path(), path)
+    }
+
+    pub(super) fn manifest(&self) -> String {
+        self.path("/etc/kubernetes/manifests/etcd.yaml")
+    }
+
+    pub(super) fn address(&self) -> IpAddr {
+        self.addresses.lock().unwrap().0
+    }
+
+    fn former(&self) -> Option<IpAddr> {
+        self.addresses.lock().unwrap().1
+    }
+
+    pub(super) fn others(&self) -> BTreeSet<IpAddr> {
+        self.others.lock().unwrap().clone()
+    }
+
+    /// Its document says so from now on; the last one is there as well for now.
+    pub(super) fn moves_to(&self, address: IpAddr) {
+        let before = self.address();
+        *self.addresses.lock().unwrap() = (address, Some(before));
+        // The stage of certificates is before etcd's.
+        place(self.scratch.path(), &self.desired(), &self.bundle);
+    }
+
+    /// The cluster's API tells where another is by now.
+    pub(super) fn hears_of(&self, address: IpAddr) {
+        self.others.lock().unwrap().insert(address);
+    }
+
+    pub(super) fn facts(&self) -> HostFacts {
+        let mut facts = HostFacts::at(self.address());
+        facts.addresses.extend(self.former());
+        HostFacts {
+            resolv_conf_stub: false,
+            ..facts
+        }
+    }
+
+    pub(super) fn desired(&self) -> Desired {
+        let joined = self.ledger.membership().unwrap();
+        let secrets = self.bundle.secrets.as_ref().unwrap();
+        Desired::new(
+            &self.bundle.config,
+            secrets,
+            &self.facts(),
+            None,
+            joined.as_ref(),
+        )
+    }
+
+    pub(super) fn begun(&self) -> bool {
+        files::has_log(Path::new(&self.path("/var/lib/etcd/member/wal"))) == Probe::Seen(())
+    }
+
+    pub(super) fn at(&self, desired: &Desired) -> BTreeSet<IpAddr> {
+        let joined = self.ledger.membership().unwrap();
+        match EtcdPeers::of(self.begun(), self.ledger.bootstrapping(), joined.as_ref()) {
+            EtcdPeers::Own => [self.address()].into(),
+            EtcdPeers::Nobody => BTreeSet::new(),
+            EtcdPeers::Others => {
+                let known = joined.map(|joined| remembered(&joined, &desired.etcd_peer_url));
+                known
+                    .unwrap_or_default()
+                    .union(&self.others())
+                    .copied()
+                    .collect()
+            }
+        }
+    }
+
+    fn anywhere(&self) -> BTreeSet<IpAddr> {
+        let mut at = self.others();
+        at.insert(self.address());
+        at.extend(self.former());
+        at
+    }
+
+    // As a node does: where its own member cannot say, others may know that it is none any more.
+    async fn asked(&self, desired: &Desired) -> MembersReport {
+        let joined = self.ledger.membership().unwrap();
+        let order = self.ledger.etcd_order().unwrap();
+        let leaving = order.is_some_and(|o| !o.done && o.verb == EtcdVerb::Leave);
+        let mut at = self.at(desired);
+        if leaving {
+            at.extend(&self.others());
+        }
+        let asked = self.cluster.ask(&at).await;
+        let own = joined.as_ref().is_some_and(|joined| joined.voter);
+        if asked.members.seen().is_some() || !own {
+            return asked;
+        }
+        // A node asks at its loopback address, which the machines of this test share.
+        if let Some(former) = self.former() {
+            let asked = self.cluster.ask(&[former].into()).await;
+            if asked.members.seen().is_some() {
+                return MembersReport {
+                    astray: true,
+                    ..asked
+                };
+            }
+        }
+        let elsewhere = self.cluster.ask(&self.others()).await;
+        let here = |m: &Member| {
+            Some(m.id) == joined.as_ref().map(|j| j.id)
+                && m.peer_urls.contains(&desired.etcd_peer_url)
+        };
+        let listed = |all: &Vec<Member>| all.iter().any(here);
+        match elsewhere.members.seen().is_some_and(|all| !listed(all)) {
+            true => elsewhere,
+            false => asked,
+        }
+    }
+
+    pub(super) async fn observe(&self, desired: &Desired) -> Observed {
+        let path = desired.etcd.as_ref().unwrap().path.clone();
+        let order = self.ledger.bootstrap_order().unwrap().map(|o| o.state);
+        let etcd_order = self.ledger.etcd_order().unwrap();
+        let open = etcd_order.as_ref().filter(|order| !order.done);
+        let membership = self.ledger.membership().unwrap();
+        // Before the data, as a node does.
+        let asked = self.asked(desired).await;
+        Observed {
+            etcd_data: if self.begun() {
+                Probe::Seen(())
+            } else {
+                Probe::Absent
+            },
+            boot: crate::boot::boot_id(),
+            up: crate::boot::uptime(),
+            membership: membership.map_or(Probe::Absent, Probe::Seen),
+            members: asked.members,
+            maintenance_lock: asked.maintenance_lock,
+            member_at_old_address: asked.astray,
+            alarms_left: asked.alarms_left,
+            alarms: asked.alarms,
+            etcd_told: asked.told,
+            addresses: self.facts().addresses,
+            restored: open.map_or(Restored::Nothing, |order| self.data.restored(&order.id)),
+            etcd_runs: open.map_or(Probe::Absent, |_| self.data.runs()),
+            etcd_order: etcd_order.map_or(Probe::Absent, Probe::Seen),
+            bootstrap_ordered: order == Some(OrderState::Ordered),
+            bootstrap_done: order == Some(OrderState::Done),
+            files: [(path, files::look(&self.manifest()))].into(),
+            ..Observed::default()
+        }
+    }
+
+    /// One turn of its loop, the stages of etcd alone. Returns whether all was settled.
+    pub(super) async fn maintenance_lock(&self) -> bool {
+        let desired = self.desired();
+        let mut observed = self.observe(&desired).await;
+        for stage in [
+            Stage::Etcd,
+            Stage::Members,
+            Stage::Space,
+            Stage::MaintenanceLock,
+        ] {
+            // An API server that is well wherever etcd is.
+            if stage == Stage::MaintenanceLock {
+                observed.api_server = Probe::Seen(());
+                let files = desired.api_server.iter();
+                let there = |file: &RenderedFile| {
+                    let seen = FileSeen {
+                        digest: file.digest(),
+                        mode: file.mode,
+                    };
+                    (file.path.clone(), Probe::Seen(seen))
+                };
+                observed.files.extend(files.map(there));
+            }
+            let now = crate::time::now_ms() / 1000;
+            match verdict(stage, &desired, &observed, now).unwrap() {
+                Verdict::Settled => {}
+                Verdict::Act { actions } => {
+                    for action in actions {
+                        if let Err(error) = self.execute(&desired, &action).await {
+                            let said = format!("{action}: {error}");
+                            eprintln!("{}: {said}", self.name);
+                            *self.said.lock().unwrap() = said;
+                            return false;
+                        }
+                    }
+                    return false;
+                }
+                other => {
+                    let said = format!("{other:?}");
+                    eprintln!("{}: {said}", self.name);
+                    *self.said.lock().unwrap() = said;
+                    return false;
+                }
+            }
+        }
+        if self.begun() && self.ledger.bootstrapping() {
+            self.ledger.finish_bootstrap().unwrap();
+        }
+        self.said.lock().unwrap().clear();
+        true
+    }
+
+    pub(super) async fn execute(
+        &self,
+        desired: &Desired,
+        action: &Action,
+    ) -> Result<(), NodeError> {
+        let at = self.at(desired);
+        if let Action::RestoreEtcd { order, .. } | Action::PlaceEtcd { order } = action {
+            let order = (order.as_str(), &self.ledger);
+            self.cluster.may_recover(&self.others(), order).await?;
+        }
+        match action {
+            Action::WriteFile { file } => {
+                let path = self.manifest();
+                files::write(&RenderedFile {
+                    path,
+                    ..file.clone()
+                })
+            }
+            Action::JoinEtcd { name, peer_url } => {
+                self.cluster.join(&at, (name, peer_url), &self.ledger).await
+            }
+            Action::PromoteMember { id, name } => self.cluster.promote(&at, (*id, name)).await,
+            Action::UpdateMember { id, name, peer_url } => {
+                let at = self.anywhere();
+                self.cluster.update(&at, (*id, name), peer_url).await
+            }
+            Action::ForfeitLeadership { .. } => {
+                let forfeited = self
+                    .cluster
+                    .forfeit((self.address(), &desired.etcd_peer_url), true);
+                forfeited.await.map(drop).map_err(|why| panic!("{why}"))
+            }
+            Action::RemoveMember { id, name, .. } => self.cluster.remove(&at, (*id, name)).await,
+            Action::AcquireLock {
+                maintenance_lock,
+                over,
+            } => {
+                let at = self.anywhere();
+                self.cluster
+                    .acquire_lock(&at, maintenance_lock, over.as_ref())
+                    .await
+            }
+            Action::ReleaseLock { seen } => self.cluster.release_lock(&at, seen).await,
+            Action::DefragmentEtcd { ip, full, .. } => {
+                let url = &desired.etcd_peer_url;
+                let own = (self.address(), url.as_str());
+                let done = self.cluster.give_back(own, *ip, *full).await;
+                done.map_err(|why| panic!("{why}"))
+            }
+            Action::DisarmAlarm { id, alarm, .. } => {
+                let disarmed = self.cluster.disarm(&at, (*id, alarm)).await;
+                disarmed.map_err(|why| panic!("{why}"))
+            }
+            Action::RemoveFile { path } => files::remove(&self.path(path)),
+            Action::LeaveEtcd { id, name } => self.cluster.remove(&at, (*id, name)).await,
+            Action::RestoreEtcd {
+                order,
+                from,
+                name,
+                peer_url,
+            } => {
+                let as_whom = (name.as_str(), peer_url.as_str());
+                let told = self.data.prepare(order, from, as_whom, &self.ledger)?;
+                restore(&told).await;
+                self.data.settle(order)
+            }
+            Action::PlaceEtcd { order } => self.data.place(order, &self.ledger),
+            Action::SetEtcdAside { order } => self.data.set_aside(order, &self.ledger),
+            Action::FinishEtcdOrder { order } => Ok(self.data.finish(order, &self.ledger)?),
+            Action::KeepMembership { membership } => Ok(self.ledger.keep_membership(membership)?),
+            other => panic!("no business of etcd: {other}"),
+        }
+    }
+
+    pub(super) fn start(&self) -> Process {
+        let manifest = self.desired().etcd.unwrap();
+        let written = std::fs::read_to_string(self.manifest()).unwrap();
+        let manifest = RenderedFile {
+            content: machine_plan::files::Content::Secret(machine_pki::Secret::new(written)),
+            ..manifest
+        };
+        let words = arguments(&manifest);
+        let words = words.iter().map(|word| self.ports.moved(&self.path(word)));
+        let log = self.scratch.path().join("etcd.log");
+        Process::start(Command::new(etcd_program()).args(words), log)
+    }
+
+    pub(super) fn wipe(&self) {
+        for folder in ["/var/lib/etcd", "/etc/kubernetes/manifests"] {
+            std::fs::remove_dir_all(self.path(folder)).unwrap();
+        }
+    }
+}

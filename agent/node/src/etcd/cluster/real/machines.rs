@@ -1,0 +1,233 @@
+//! Three machines with the real planner, ledger and etcd. Only kubelet is played: what has a manifest
+//! is started, and started again.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
+
+use machine_config::Role;
+use machine_config::generate::{self, ClusterDescription, NodeDescription};
+use rustix::process::Signal;
+use tokio::task::JoinHandle;
+
+use crate::etcd::cluster::{EtcdClient, PKI};
+use crate::etcd::data::Data;
+use crate::ledger::Ledger;
+use crate::testing::control_plane::{Ports, below, etcd_tool, place};
+use crate::testing::{Process, Scratch, kubernetes_version};
+
+pub(super) use super::machine::EtcdMachine;
+
+/// For all members to be there on a busy machine.
+pub(super) const TOGETHER: Duration = Duration::from_secs(180);
+
+/// Another address for one of them.
+pub(super) fn elsewhere(index: u8) -> IpAddr {
+    let [_, _, high, low] = std::process::id().to_be_bytes();
+    Ipv4Addr::new(127, 90 + index, high, low).into()
+}
+
+pub(super) fn agent(machine: &Arc<EtcdMachine>) -> JoinHandle<()> {
+    let machine = Arc::clone(machine);
+    tokio::spawn(async move {
+        loop {
+            let pause = if machine.maintenance_lock().await {
+                1000
+            } else {
+                100
+            };
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+    })
+}
+
+pub(super) struct Machines {
+    pub(super) machines: Vec<Arc<EtcdMachine>>,
+    pub(super) agents: Vec<JoinHandle<()>>,
+    pub(super) etcds: Vec<Option<Process>>,
+    /// The manifests that these were started by.
+    by: Vec<String>,
+    /// Switched off.
+    pub(super) lost: [bool; 3],
+}
+
+impl Machines {
+    pub(super) fn new() -> Self {
+        Self::with("")
+    }
+
+    /// With these lines more about their cluster.
+    pub(super) fn with(more: &str) -> Self {
+        let [_, _, high, low] = std::process::id().to_be_bytes();
+        let address = |index: u8| IpAddr::from(Ipv4Addr::new(127, 80 + index, high, low));
+        let names = ["cp1", "cp2", "cp3"];
+        let node = |name: &str| NodeDescription {
+            hostname: name.to_owned(),
+            role: Role::ControlPlane,
+        };
+        let secrets = generate::secrets(SystemTime::now()).unwrap();
+        let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
+        let description = ClusterDescription {
+            name: "demo".to_owned(),
+            endpoint: "192.0.2.1:6443".to_owned(),
+            kubernetes_version: kubernetes_version(),
+            nodes: names.map(node).into(),
+            ..ClusterDescription::default()
+        };
+        let documents = generate::documents(&description, &secrets, SystemTime::now()).unwrap();
+        let machine = |(index, document): (u8, &generate::NodeDocuments)| {
+            let scratch = Scratch::new();
+            let own = format!("kubernetesVersion: {}\n", kubernetes_version());
+            let text = document
+                .stream()
+                .expose()
+                .replace(&own, &format!("{own}{more}"));
+            let bundle = machine_config::read(text.as_bytes()).unwrap();
+            let others = (0..3)
+                .filter(|other| *other != index)
+                .map(address)
+                .collect();
+            let machine = EtcdMachine {
+                name: names[usize::from(index)].to_owned(),
+                addresses: Mutex::new((address(index), None)),
+                others: Mutex::new(others),
+                ledger: Ledger::open(&scratch.path().join("ledger"), crate::boot::clock()).unwrap(),
+                cluster: EtcdClient::new(below(scratch.path(), PKI)),
+                ports: Ports::free(),
+                data: Data::at(below(scratch.path(), "/var/lib/etcd")),
+                said: Mutex::default(),
+                bundle,
+                scratch,
+            };
+            place(machine.scratch.path(), &machine.desired(), &machine.bundle);
+            Arc::new(machine)
+        };
+        let machines: Vec<_> = (0..).zip(&documents).map(machine).collect();
+        Self {
+            agents: machines.iter().map(agent).collect(),
+            etcds: machines.iter().map(|_| None).collect(),
+            by: machines.iter().map(|_| String::new()).collect(),
+            lost: [false; 3],
+            machines,
+        }
+    }
+
+    /// What kubelet does.
+    pub(super) fn tick(&mut self) {
+        for (index, (machine, etcd)) in self.machines.iter().zip(&mut self.etcds).enumerate() {
+            if self.lost[index] {
+                *etcd = None;
+                continue;
+            }
+            let wanted = std::fs::read_to_string(machine.manifest()).ok();
+            if let Some(running) = etcd
+                && wanted.as_ref() != Some(&self.by[index])
+                && !running.ended()
+            {
+                running.signal(Signal::TERM);
+            }
+            let ended = etcd.as_mut().is_none_or(|etcd| etcd.ended());
+            if let Some(wanted) = wanted.filter(|_| ended) {
+                *etcd = Some(machine.start());
+                self.by[index] = wanted;
+            }
+        }
+    }
+
+    pub(super) fn kill_agent(&mut self, index: usize) {
+        self.agents[index].abort();
+        self.agents[index] = agent(&self.machines[index]);
+    }
+
+    /// Power goes.
+    pub(super) async fn lose(&mut self, index: usize) {
+        self.agents[index].abort();
+        let _ = (&mut self.agents[index]).await;
+        drop(self.etcds[index].take());
+        self.lost[index] = true;
+    }
+
+    /// Power comes; manifests do not last over it.
+    pub(super) fn find(&mut self, index: usize) {
+        let _ = std::fs::remove_file(self.machines[index].manifest());
+        self.lost[index] = false;
+        self.machines[index].said.lock().unwrap().clear();
+        self.agents[index] = agent(&self.machines[index]);
+    }
+
+    pub(super) async fn until(&mut self, what: &str, mut done: impl AsyncFnMut(&mut Self) -> bool) {
+        let begun = Instant::now();
+        while !done(self).await {
+            self.tick();
+            assert!(
+                begun.elapsed() < TOGETHER,
+                "{what}: not within {} s",
+                TOGETHER.as_secs()
+            );
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Stock etcdctl at one of them.
+    pub(super) fn etcdctl(&self, at: usize, arguments: &[&str]) -> String {
+        let machine = &self.machines[at];
+        // It would try for 5 s where nobody listens, and the agents are tasks of the thread that waits for it.
+        if std::net::TcpStream::connect((machine.address(), 2379)).is_err() {
+            return String::new();
+        }
+        let pki = |name: &str| machine.path(&format!("{}/{name}", PKI));
+        let ran = Command::new(etcd_tool("etcdctl"))
+            .env("ETCDCTL_API", "3")
+            .arg(format!("--endpoints=https://{}:2379", machine.address()))
+            .arg(format!("--cacert={}", pki("ca.crt")))
+            .arg(format!("--cert={}", pki("healthcheck-client.crt")))
+            .arg(format!("--key={}", pki("healthcheck-client.key")))
+            .arg("--command-timeout=5s")
+            .args(arguments)
+            .output()
+            .expect("etcdctl is missing: .ci/setup tests installs it");
+        String::from_utf8_lossy(&ran.stdout).into_owned()
+    }
+
+    /// Name, id and whether a learner, of all who have started.
+    pub(super) fn listed(&self, at: usize) -> Vec<(String, String, bool)> {
+        let text = self.etcdctl(at, &["member", "list"]);
+        let rows = text
+            .lines()
+            .map(|line| line.split(", ").collect::<Vec<_>>());
+        let started = rows.filter(|row| row.len() == 6 && row[1] == "started");
+        started
+            .map(|row| (row[2].to_owned(), row[0].to_owned(), row[5] == "true"))
+            .collect()
+    }
+
+    /// Where the members are listed.
+    pub(super) fn urls(&self, at: usize) -> BTreeSet<String> {
+        let text = self.etcdctl(at, &["member", "list"]);
+        let urls = text.lines().filter_map(|line| line.split(", ").nth(3));
+        urls.map(str::to_owned).collect()
+    }
+
+    pub(super) fn voters(&self, at: usize) -> usize {
+        let listed = self.listed(at);
+        listed.iter().filter(|(_, _, learner)| !learner).count()
+    }
+
+    pub(super) async fn until_three_voters(&mut self) {
+        let all = async |this: &mut Self| {
+            let listed = this.listed(0);
+            listed.len() == 3 && listed.iter().all(|(_, _, learner)| !learner)
+        };
+        self.until("three voters", all).await;
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        for agent in &self.agents {
+            agent.abort();
+        }
+    }
+}

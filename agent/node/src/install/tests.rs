@@ -1,0 +1,293 @@
+use machine_config::read;
+
+use super::*;
+use crate::ledger::Ledger;
+use crate::testing::cluster::cluster;
+use crate::testing::stands_in_the_manual;
+
+fn accepted() -> Acceptance {
+    let text = cluster().control_plane.clone();
+    let bundle = read(text.as_bytes()).unwrap();
+    Acceptance::new(text, bundle, "medium".to_owned())
+}
+
+/// On a disk that is a file, with the programs that the image has.
+mod real {
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
+    use std::process::Command;
+
+    use super::*;
+    use crate::disks::content::tests::former_pool;
+
+    const DISK: u64 = 12 << 30;
+
+    const TABLE: &str = "label: gpt
+start=1MiB, size=64MiB, type=C12A7328-F81F-11D2-BA4B-00A0C93EC93B, name=\"esp\"
+start=65MiB, size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=\"usr-1\", attrs=\"GUID:60\"
+start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-verity-1\", attrs=\"GUID:60\"
+";
+
+    /// When the power goes, and what the page says of it.
+    const CUTS: [(&str, &str); 7] = [
+        ("before it", "what was there before"),
+        ("while it makes partitions", "nothing"),
+        ("while it copies", "nothing"),
+        ("while it makes file systems", "nothing"),
+        ("while it keeps the config", "nothing"),
+        ("before the boot loader's first block", "nothing"),
+        ("after that", "the machine, with its config"),
+    ];
+
+    struct Bench {
+        folder: tempfile::TempDir,
+        source: Source,
+        disk: PathBuf,
+    }
+
+    fn run(program: &str, arguments: &[&str]) -> String {
+        let output = Command::new(program).args(arguments).output().unwrap();
+        assert!(
+            output.status.success(),
+            "{program} {arguments:?}: {output:?}"
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn text(path: &Path) -> &str {
+        path.to_str().unwrap()
+    }
+
+    impl Bench {
+        fn new() -> Self {
+            let folder = tempfile::tempdir().unwrap();
+            let at = |name: &str| folder.path().join(name);
+            let source = Source {
+                table: at("table"),
+                esp: at("esp"),
+                usr: at("usr"),
+                tree: at("usr-verity"),
+            };
+            crate::durable::replace(&source.table, TABLE.as_bytes(), 0o600).unwrap();
+            let file = File::create(&source.esp).unwrap();
+            file.set_len(64 << 20).unwrap();
+            run("mkfs.vfat", &["-F", "32", "-s", "1", text(&source.esp)]);
+            file.set_len(9 << 20).unwrap();
+            for (path, byte) in [(&source.usr, 1_u8), (&source.tree, 2)] {
+                crate::durable::replace(path, &vec![byte; 5_000_000], 0o600).unwrap();
+            }
+            let disk = at("disk");
+            File::create(&disk).unwrap().set_len(DISK).unwrap();
+            Self {
+                folder,
+                source,
+                disk,
+            }
+        }
+
+        /// Whether firmware finds a boot loader's file system there.
+        fn starts(&self) -> bool {
+            let probe = [
+                "--probe",
+                "--offset",
+                "1048576",
+                "--output",
+                "value",
+                "--match-tag",
+                "TYPE",
+            ];
+            let output = Command::new("blkid")
+                .args(probe)
+                .arg(&self.disk)
+                .output()
+                .unwrap();
+            String::from_utf8(output.stdout).unwrap().trim() == "vfat"
+        }
+
+        /// The state partition's folder, while `work` runs.
+        fn with_state<T>(&self, work: impl FnOnce(&Path) -> T) -> T {
+            let table = run("sfdisk", &["--dump", text(&self.disk)]);
+            let line = table
+                .lines()
+                .find(|line| line.contains("name=\"state\""))
+                .unwrap();
+            let number = |key: &str| {
+                let rest = line.split_once(key).unwrap().1.trim_start();
+                rest.split(',').next().unwrap().parse::<u64>().unwrap() * 512
+            };
+            let options = format!(
+                "loop,offset={},sizelimit={}",
+                number("start="),
+                number("size=")
+            );
+            let place = self.folder.path().join("state");
+            std::fs::create_dir_all(&place).unwrap();
+            run("mount", &["-o", &options, text(&self.disk), text(&place)]);
+            let done = work(&place);
+            run("umount", &[text(&place)]);
+            done
+        }
+
+        /// As [`Installer::install`] does it, until the power goes.
+        async fn install(&self, steps: usize) {
+            let (source, disk) = (&self.source, &self.disk);
+            if steps == 0 {
+                return;
+            }
+            let layout = write::partition(source, disk).await.unwrap();
+            let torn = Source {
+                esp: PathBuf::from("/nowhere"),
+                ..source.clone()
+            };
+            match steps {
+                1 => return,
+                2 => {
+                    write::copy(&torn, disk, layout, |_, _| {}).unwrap_err();
+                    return;
+                }
+                _ => write::copy(source, disk, layout, |_, _| {}).unwrap(),
+            }
+            let definitions =
+                Path::new(env!("CARGO_MANIFEST_DIR")).join("../../image/tree/usr/lib/repart.d");
+            write::make_state(disk, &definitions).await.unwrap();
+            if steps > 3 {
+                self.with_state(|var| state::give(var, accepted()).unwrap());
+            }
+            if steps > 5 {
+                write::finish(source, disk, layout).unwrap();
+            }
+        }
+
+        fn is_whole(&self) {
+            assert!(self.starts());
+            let disk = File::open(&self.disk).unwrap();
+            for (path, mib) in [
+                (&self.source.esp, 1_u64),
+                (&self.source.usr, 65),
+                (&self.source.tree, 97),
+            ] {
+                let expected = std::fs::read(path).unwrap();
+                let mut found = vec![0; expected.len()];
+                disk.read_exact_at(&mut found, mib << 20).unwrap();
+                assert!(found == expected, "{}", path.display());
+            }
+            let generation = self.with_state(|var| {
+                let ledger =
+                    Ledger::open(&var.join("lib/machined/ledger"), crate::boot::clock()).unwrap();
+                ledger.current().unwrap().generation.clone()
+            });
+            assert_eq!((generation.number, generation.by.as_str()), (1, "medium"));
+        }
+    }
+
+    /// Between two steps all that was written is on the disk; within one, any part of it. Either way the first block decides,
+    /// and what begins anew asks for nothing that an earlier one has left.
+    #[tokio::test]
+    async fn a_power_cut_leaves_no_install_or_a_whole_one() {
+        let bench = Bench::new();
+        bench.install(CUTS.len() - 1).await;
+        bench.is_whole();
+        let mut page =
+            String::from("| the power goes | the disk starts | and then |\n|---|---|---|\n");
+        for (steps, (when, starts)) in CUTS.iter().enumerate() {
+            bench.install(steps).await;
+            let whole = steps == 0 || steps == CUTS.len() - 1;
+            assert_eq!(bench.starts(), whole, "{when}");
+            let then = match whole {
+                true => "–",
+                false => "the next start from the medium begins anew",
+            };
+            page += &format!("| {when} | {starts} | {then} |\n");
+            bench.install(CUTS.len() - 1).await;
+            bench.is_whole();
+        }
+        stands_in_the_manual("operations/install.md", "power cuts", &page);
+    }
+
+    /// A new partition may end where the old one did, and udev would find both there.
+    #[tokio::test]
+    async fn of_a_former_pool_nothing_is_found_on_the_new_partitions() {
+        let bench = Bench::new();
+        former_pool(&bench.disk);
+        let found = || run("wipefs", &["--no-act", text(&bench.disk)]);
+        assert!(found().contains("zfs_member"));
+        bench.install(CUTS.len() - 1).await;
+        assert!(!found().contains("zfs_member"));
+        let table = run("sfdisk", &["--dump", text(&bench.disk)]);
+        let starts = table.lines().filter_map(|line| {
+            let (_, rest) = line.split_once("start=")?;
+            let (start, rest) = rest.split_once(", size=")?;
+            let number = |text: &str| text.trim().parse::<u64>().unwrap() * 512;
+            Some((number(start), number(rest.split(',').next()?)))
+        });
+        let places: Vec<_> = starts.collect();
+        assert_eq!(places.len(), 5);
+        for (start, size) in places {
+            let (start, size) = (start.to_string(), size.to_string());
+            let probe = ["--probe", "--offset", &start, "--size", &size];
+            let output = Command::new("blkid")
+                .args(probe)
+                .arg(&bench.disk)
+                .output()
+                .unwrap();
+            let told = format!("{output:?}");
+            assert!(
+                !told.contains("zfs") && !told.contains("ambivalent"),
+                "{told}"
+            );
+        }
+    }
+
+    /// A device on a file, from there on.
+    struct Loop(String);
+
+    impl Loop {
+        fn new(file: &Path, offset: &str) -> Self {
+            let words = ["--find", "--show", "--offset", offset, text(file)];
+            Self(run("losetup", &words).trim().to_owned())
+        }
+    }
+
+    impl Drop for Loop {
+        fn drop(&mut self) {
+            let _ = Command::new("losetup").args(["--detach", &self.0]).status();
+        }
+    }
+
+    #[test]
+    fn what_others_have_read_of_a_partition_is_not_believed() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("disk");
+        File::create(&file).unwrap().set_len(4 << 20).unwrap();
+        let (disk, part) = (Loop::new(&file, "0"), Loop::new(&file, "1048576"));
+        let looks = File::open(&part.0).unwrap();
+        let first = || {
+            let mut first = [0];
+            looks.read_exact_at(&mut first, 0).unwrap();
+            first[0]
+        };
+        assert_eq!(first(), 0);
+        let whole = File::options().write(true).open(&disk.0).unwrap();
+        whole.write_all_at(&[7; 4096], 1 << 20).unwrap();
+        whole.sync_all().unwrap();
+        // Until then the kernel believes what it has, for as long as it has room for that.
+        write::forget(Path::new(&part.0)).unwrap();
+        assert_eq!(first(), 7);
+    }
+
+    #[test]
+    fn a_disk_tells_that_the_machine_has_run_from_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let (state, place) = (folder.path().join("state"), folder.path().join("var"));
+        File::create(&state).unwrap().set_len(16 << 20).unwrap();
+        run("mkfs.ext4", &["-q", text(&state)]);
+        std::fs::create_dir(&place).unwrap();
+        let mut last = boot_entry::mounts(&state).unwrap();
+        for _ in 0..2 {
+            run("mount", &["-o", "loop", text(&state), text(&place)]);
+            run("umount", &[text(&place)]);
+            let now = boot_entry::mounts(&state).unwrap();
+            assert_ne!(std::mem::replace(&mut last, now), now);
+        }
+    }
+}

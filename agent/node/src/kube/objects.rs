@@ -1,0 +1,236 @@
+//! Objects of the cluster: of each only the fields that matter here. Everything else that the API
+//! server sends is read over.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use machine_config::{WORKER_ROLE, is_label_value};
+use machine_plan::observed::{KnownBy, NodeSeen, PeerSeen, Probe};
+use machine_plan::render::{ASKS_ROLE, NO_ROLE};
+use serde::{Deserialize, Serialize};
+
+/// Several objects.
+#[derive(Debug, Deserialize)]
+pub struct List<T> {
+    #[serde(default)]
+    metadata: Metadata,
+    items: Option<Vec<T>>,
+}
+
+impl<T> List<T> {
+    /// From where a watch goes on.
+    pub fn version(&self) -> &str {
+        self.metadata.resource_version.as_deref().unwrap_or("0")
+    }
+
+    /// They alone. None may be written as nothing at all.
+    pub fn items(self) -> Vec<T> {
+        self.items.unwrap_or_default()
+    }
+}
+
+/// What every object has.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Metadata {
+    pub name: String,
+    pub namespace: String,
+    pub uid: String,
+    pub creation_timestamp: Option<String>,
+    pub resource_version: Option<String>,
+    /// Set once it is being deleted.
+    pub deletion_timestamp: Option<String>,
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+    pub owner_references: Vec<Owner>,
+}
+
+impl Metadata {
+    /// In Unix seconds; 0 where nobody can tell.
+    fn created(&self) -> i64 {
+        let at = self.creation_timestamp.as_deref().unwrap_or_default();
+        at.parse::<jiff::Timestamp>()
+            .map_or(0, jiff::Timestamp::as_second)
+    }
+}
+
+/// What an object belongs to.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Owner {
+    pub kind: String,
+}
+
+/// A machine of the cluster.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct NodeObject {
+    /// Its name, labels and annotations.
+    pub metadata: Metadata,
+    /// What the cluster gives it.
+    pub spec: NodeSpec,
+    /// What its kubelet reports.
+    pub status: NodeStatus,
+}
+
+/// What is wanted of it.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct NodeSpec {
+    pub unschedulable: bool,
+    pub taints: Vec<Taint>,
+    #[serde(rename = "podCIDR")]
+    pod_cidr: Option<String>,
+    #[serde(rename = "podCIDRs")]
+    pod_cidrs: Vec<String>,
+}
+
+/// All of a taint: a patch writes the others back as they were.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Taint {
+    pub key: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    pub effect: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_added: Option<String>,
+}
+
+/// How it is.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct NodeStatus {
+    pub conditions: Vec<ObjectCondition>,
+    addresses: Vec<Address>,
+}
+
+/// Something that is so, or not.
+#[derive(Debug, Clone, Deserialize)]
+pub struct ObjectCondition {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub status: String,
+    pub message: Option<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Address {
+    #[serde(rename = "type")]
+    kind: String,
+    address: String,
+}
+
+/// A pod.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Pod {
+    /// Its name and its owners.
+    pub metadata: Metadata,
+    /// What its kubelet reports.
+    pub status: PodStatus,
+}
+
+/// How it is.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct PodStatus {
+    pub phase: String,
+    pub conditions: Vec<ObjectCondition>,
+}
+
+impl Pod {
+    /// Whether all its containers are.
+    pub fn ready(&self) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        conditions.any(|c| c.kind == "Ready" && c.status == "True")
+    }
+}
+
+/// Labels that no kubelet may set; the second is all that kubeadm sets before 1.20.
+const CONTROL_PLANE: [&str; 2] = [
+    "node-role.kubernetes.io/control-plane",
+    "node-role.kubernetes.io/master",
+];
+
+impl NodeObject {
+    /// Its condition of readiness, once it has one.
+    pub fn ready(&self) -> Option<&ObjectCondition> {
+        self.status.conditions.iter().find(|c| c.kind == "Ready")
+    }
+
+    fn known_by(&self) -> KnownBy {
+        let mut known = KnownBy::default();
+        for Address { kind, address } in &self.status.addresses {
+            let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
+            match (kind.as_str(), ip) {
+                ("InternalIP" | "ExternalIP" | "Hostname", Ok(ip)) => {
+                    known.addresses.insert(ip);
+                }
+                ("Hostname" | "InternalDNS" | "ExternalDNS", Err(_)) => {
+                    known.names.insert(address.to_ascii_lowercase());
+                }
+                _ => {}
+            }
+        }
+        known
+    }
+
+    /// As others see it.
+    pub fn peer(&self) -> PeerSeen {
+        let addresses = self.status.addresses.iter();
+        let labels = &self.metadata.labels;
+        let asked = self.metadata.annotations.get(ASKS_ROLE);
+        PeerSeen {
+            name: self.metadata.name.clone(),
+            control_plane: CONTROL_PLANE
+                .iter()
+                .any(|label| labels.contains_key(*label)),
+            asks_role: asked
+                .filter(|value| match value.as_str() {
+                    NO_ROLE => labels.contains_key(WORKER_ROLE),
+                    _ => is_label_value(value) && labels.get(WORKER_ROLE) != Some(value),
+                })
+                .cloned(),
+            addresses: addresses
+                .filter(|a| a.kind == "InternalIP")
+                .filter_map(|a| a.address.parse().ok())
+                .collect(),
+            pod_cidrs: self.pod_cidrs(),
+            known_by: self.known_by(),
+        }
+    }
+
+    /// As its own machine sees it.
+    pub fn seen(self) -> NodeSeen {
+        let ready = self.ready();
+        let message = ready.and_then(|c| c.message.clone());
+        NodeSeen {
+            ready: ready.is_some_and(|c| c.status == "True"),
+            silent: ready.is_some_and(|c| c.status == "Unknown"),
+            ready_message: message.unwrap_or_else(|| "no Ready condition yet".to_owned()),
+            cordoned_here: crate::drain::cordoned_here(&self.metadata.annotations),
+            dns: Probe::Absent,
+            pod_cidrs: self.pod_cidrs(),
+            registered: self.metadata.created(),
+            known_by: self.known_by(),
+            labels: self.metadata.labels,
+            annotations: self.metadata.annotations,
+            taints: self
+                .spec
+                .taints
+                .into_iter()
+                .map(|t| (t.key, t.value.unwrap_or_default(), t.effect))
+                .collect(),
+        }
+    }
+
+    fn pod_cidrs(&self) -> Vec<IpNet> {
+        let (all, one) = (&self.spec.pod_cidrs, &self.spec.pod_cidr);
+        let all = match all.is_empty() {
+            true => one.as_slice(),
+            false => all,
+        };
+        all.iter().filter_map(|cidr| cidr.parse().ok()).collect()
+    }
+}

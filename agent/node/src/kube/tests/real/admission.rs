@@ -1,0 +1,77 @@
+//! See `just adapters`.
+
+use machine_plan::observed::Probe;
+use machine_plan::render::DNS_NOT_READY;
+use serde_json::json;
+
+use super::NODE;
+use crate::kube::Patch;
+use crate::testing::control_plane::{ControlPlane, printed};
+
+#[tokio::test]
+async fn workloads_come_once_coredns_answers_here() {
+    let cluster = ControlPlane::start().await;
+    let (kube, access) = (&cluster.kube, &cluster.access);
+    let client = kube.client(access).unwrap();
+    let node = |name: &str| {
+        json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name }, "spec": { "taints": [
+            { "key": DNS_NOT_READY, "effect": "NoSchedule" },
+            { "key": "theirs", "value": "stays", "effect": "NoExecute" },
+        ] } })
+    };
+    let pod = |name: &str, app: &str, on: &str| {
+        json!({ "apiVersion": "v1", "kind": "Pod",
+            "metadata": { "name": name, "namespace": "kube-system", "labels": { "k8s-app": app } },
+            "spec": {
+                "nodeName": on, "automountServiceAccountToken": false,
+                "containers": [{ "name": "main", "image": "none" }],
+            },
+        })
+    };
+    let account = json!({ "apiVersion": "v1", "kind": "ServiceAccount",
+        "metadata": { "name": "default", "namespace": "kube-system" } });
+    let items = json!([
+        node(NODE),
+        node("w1"),
+        account,
+        pod("here", "kube-dns", NODE),
+        pod("there", "kube-dns", "w1"),
+        pod("another", "kube-proxy", NODE),
+    ]);
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
+    printed(cluster.kubectl(&["create", "-f", "-"], &list.to_string()));
+    let seen = async || match kube.node(access, NODE).await {
+        Probe::Seen(node) => node,
+        other => panic!("{other:?}"),
+    };
+    let ready = json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } });
+    for (name, answers) in [
+        ("there", Probe::Absent),
+        ("another", Probe::Absent),
+        ("here", Probe::Seen(())),
+    ] {
+        let path = format!("/api/v1/namespaces/kube-system/pods/{name}/status");
+        client.patch(&path, Patch::Merge, &ready).await.unwrap();
+        assert_eq!(seen().await.dns, answers, "{name}");
+    }
+
+    for _ in 0..2 {
+        kube.untaint(access, NODE, DNS_NOT_READY).await.unwrap();
+        let taints = seen().await.taints;
+        assert!(
+            taints.iter().all(|(key, ..)| key != DNS_NOT_READY),
+            "{taints:?}"
+        );
+        let theirs = ("theirs", "stays", "NoExecute");
+        let mut found = taints.iter();
+        assert!(found.any(|(k, v, e)| (k.as_str(), v.as_str(), e.as_str()) == theirs));
+    }
+    let why = kube
+        .untaint(access, "gone", DNS_NOT_READY)
+        .await
+        .unwrap_err();
+    assert_eq!(
+        why.to_string(),
+        "cannot untaint node gone: nodes \"gone\" not found"
+    );
+}

@@ -1,0 +1,156 @@
+//! The partitions of a disk that has two systems.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use machine_plan::release::Partition;
+use serde::Deserialize;
+
+use super::write::is_half;
+use crate::programs;
+
+const TABLE: Duration = Duration::from_secs(60);
+
+/// What a partition is called that has nothing to start.
+const EMPTY: &str = "_empty";
+
+#[derive(Deserialize)]
+struct Listed {
+    partitiontable: Table,
+}
+
+#[derive(Deserialize)]
+struct Table {
+    #[serde(default = "sector")]
+    sectorsize: u64,
+    partitions: Vec<Entry>,
+}
+
+fn sector() -> u64 {
+    512
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+struct Entry {
+    node: PathBuf,
+    size: u64,
+    #[serde(rename = "type")]
+    kind: String,
+    uuid: String,
+}
+
+/// One that nothing runs from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Idle {
+    disk: PathBuf,
+    /// Its device.
+    pub node: PathBuf,
+    number: String,
+    /// Its length in bytes.
+    pub bytes: u64,
+}
+
+/// The partition of this kind that the system with this root hash does not run from.
+pub async fn idle(disk: &Path, kind: &str, running: &str) -> anyhow::Result<Idle> {
+    let path = disk.display().to_string();
+    let table = programs::run("sfdisk", &["--json", &path], "", TABLE).await?;
+    choose(disk, &table, kind, running)
+}
+
+fn choose(disk: &Path, table: &str, kind: &str, running: &str) -> anyhow::Result<Idle> {
+    let listed: Listed = serde_json::from_str(table).context("read the disk's partitions")?;
+    let Table {
+        sectorsize,
+        partitions,
+    } = listed.partitiontable;
+    let runs = |entry: &Entry| is_half(running, &entry.uuid);
+    let of_kind: Vec<_> = partitions
+        .into_iter()
+        .filter(|entry| entry.kind.eq_ignore_ascii_case(kind))
+        .collect();
+    // Without it this is another disk than the one that runs.
+    of_kind
+        .iter()
+        .find(|entry| runs(entry))
+        .with_context(|| format!("this system does not run from {}", disk.display()))?;
+    let idle = of_kind.iter().find(|entry| !runs(entry));
+    let idle =
+        idle.with_context(|| format!("{} has no room for a second system", disk.display()))?;
+    let node = idle.node.to_string_lossy();
+    let number = node
+        .rsplit(|c: char| !c.is_ascii_digit())
+        .next()
+        .unwrap_or_default();
+    Ok(Idle {
+        disk: disk.to_owned(),
+        node: idle.node.clone(),
+        number: number.to_owned(),
+        bytes: idle.size.saturating_mul(sectorsize),
+    })
+}
+
+impl Idle {
+    /// Nothing finds a system there any more.
+    pub async fn clear(&self) -> anyhow::Result<()> {
+        let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("make an id")?;
+        self.call(EMPTY, id.trim()).await
+    }
+
+    /// The system that is there now is found.
+    pub async fn give(&self, to: &Partition) -> anyhow::Result<()> {
+        self.call(&to.name, &to.id).await
+    }
+
+    async fn call(&self, name: &str, id: &str) -> anyhow::Result<()> {
+        let disk = self.disk.display().to_string();
+        for (what, value) in [("--part-uuid", id), ("--part-label", name)] {
+            let words = ["--quiet", "--lock", what, &disk, &self.number, value];
+            programs::run("sfdisk", &words, "", TABLE)
+                .await
+                .with_context(|| format!("call partition {} of {disk} {name}", self.number))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const USR: &str = "8484680c-9521-48c6-9c11-b0720656f69e";
+
+    fn table(first: &str, second: &str) -> String {
+        let entry = |number: u8, kind: &str, id: &str| {
+            format!(
+                r#"{{"node":"/dev/nvme0n1p{number}","start":1,"size":8,"type":"{kind}","uuid":"{id}","name":"x"}}"#
+            )
+        };
+        let (usr, esp) = (USR.to_uppercase(), "C12A7328-F81F-11D2-BA4B-00A0C93EC93B");
+        format!(
+            r#"{{"partitiontable":{{"label":"gpt","sectorsize":4096,"partitions":[{},{},{}]}}}}"#,
+            entry(1, esp, "A"),
+            entry(2, &usr, first),
+            entry(4, &usr, second)
+        )
+    }
+
+    #[test]
+    fn what_the_machine_runs_from_is_never_the_idle_one() {
+        let running = format!("{}{}", "0a".repeat(16), "0b".repeat(16));
+        let own = "0A0A0A0A-0A0A-0A0A-0A0A-0A0A0A0A0A0A";
+        let other = "12345678-0000-0000-0000-000000000000";
+        let disk = Path::new("/dev/nvme0n1");
+        for (table, number) in [(table(own, other), "4"), (table(other, own), "2")] {
+            let idle = choose(disk, &table, USR, &running).unwrap();
+            assert_eq!((idle.number.as_str(), idle.bytes), (number, 8 * 4096));
+        }
+        for (table, why) in [
+            (table(other, other), "does not run from"),
+            (table(own, own), "no room"),
+        ] {
+            let told = choose(disk, &table, USR, &running).unwrap_err().to_string();
+            assert!(told.contains(why), "{told}");
+        }
+    }
+}

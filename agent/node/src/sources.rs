@@ -1,0 +1,71 @@
+//! Where a machine without a config looks for its first one, before somebody brings it: the first that has one wins.
+
+pub mod fetch;
+mod seed;
+
+use std::path::Path;
+use std::time::Duration;
+
+use machine_config::medium::Medium;
+use machine_pki::Secret;
+
+use super::install::medium;
+
+/// Between two tries of what has failed.
+pub const RETRY: Duration = Duration::from_secs(60);
+
+/// A document, and where it is from.
+#[derive(Debug)]
+pub struct Found {
+    /// The stream.
+    pub text: Secret,
+    /// In words that the ledger keeps.
+    pub by: &'static str,
+}
+
+/// Asks each source in its order. One that should have a config and cannot give it is an error: a later one may be
+/// another machine's. `anchored`: whoever may configure this machine was given to it before boot, and a stick that somebody plugs in is
+/// not asked.
+pub async fn first(medium: &Medium, anchored: bool) -> anyhow::Result<Option<Found>> {
+    let of_medium = medium
+        .document(&medium::names())
+        .map_err(anyhow::Error::msg)?;
+    if let Some(text) = of_medium {
+        let (text, by) = (text.clone(), "medium");
+        return Ok(Some(Found { text, by }));
+    }
+    if let Some((text, _)) = credential("machined.config")? {
+        let by = "credential";
+        return Ok(Some(Found { text, by }));
+    }
+    if !anchored && let Some(text) = seed::read(Path::new(seed::DEVICE)).await? {
+        let by = "NoCloud seed";
+        return Ok(Some(Found { text, by }));
+    }
+    let cmdline = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
+    let Some(asked) = fetch::asked(&cmdline)? else {
+        anyhow::ensure!(
+            !anchored || !Path::new(seed::DEVICE).exists(),
+            "a NoCloud seed counts for nothing on a machine that was given an enrolment bundle: bring the config with machinectl, or \
+             leave the bundle out"
+        );
+        return Ok(None);
+    };
+    let (text, by) = (fetch::get(asked).await?, "URL");
+    Ok(Some(Found { text, by }))
+}
+
+/// What systemd was given for this unit, and what to call it.
+pub fn credential(name: &str) -> anyhow::Result<Option<(Secret, String)>> {
+    use anyhow::Context;
+    let Some(directory) = std::env::var_os("CREDENTIALS_DIRECTORY") else {
+        return Ok(None);
+    };
+    let path = Path::new(&directory).join(name);
+    let whose = format!("the credential {name}");
+    match std::fs::read_to_string(&path) {
+        Ok(text) => Ok(Some((Secret::new(text), whose))),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(e).with_context(|| format!("cannot read {whose}")),
+    }
+}

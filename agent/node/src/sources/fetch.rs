@@ -1,0 +1,352 @@
+//! A config at a URL. What it has to be is on the kernel's command line: `machined.config=URL machined.config.sha256=HEX`, and
+//! `machined.config.pin=HEX` for the key of the server that may be asked for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
+use http::{Request, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper_util::rt::TokioIo;
+use machine_pki::Secret;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use sha2::{Digest, Sha256};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+const ANSWER: Duration = Duration::from_secs(30);
+
+/// What the command line asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Asked<'a> {
+    url: &'a str,
+    /// Of the document, SHA-256 in hexadecimal digits.
+    digest: &'a str,
+    /// Of the server's public key.
+    pin: Option<&'a str>,
+}
+
+/// Nothing where it asks for none.
+pub fn asked(cmdline: &str) -> anyhow::Result<Option<Asked<'_>>> {
+    let word = |key: &str| {
+        let mut words = cmdline.split_whitespace();
+        words.find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
+    };
+    let Some(url) = word("machined.config") else {
+        return Ok(None);
+    };
+    let digest = word("machined.config.sha256").context(
+        "machined.config= is on the kernel's command line without machined.config.sha256=, so nobody could vouch for it",
+    )?;
+    let pin = word("machined.config.pin");
+    Ok(Some(Asked { url, digest, pin }))
+}
+
+/// What is there, if it is what it has to be.
+pub async fn get(Asked { url, digest, pin }: Asked<'_>) -> anyhow::Result<Secret> {
+    // Messages are read by more people than the config: who may have it can stand in the rest of a URL.
+    let uri: Uri = url
+        .parse()
+        .ok()
+        .context("machined.config= on the kernel's command line is no URL")?;
+    let host = uri.host().unwrap_or_default();
+    let place = format!("the config's URL at {host}");
+    let body = tokio::time::timeout(ANSWER, ask(&uri, pin)).await;
+    let body =
+        body.with_context(|| format!("{place} has not answered within {} s", ANSWER.as_secs()))?;
+    let body = body.with_context(|| format!("get {place}"))?;
+    let found = data_encoding::HEXLOWER.encode(&Sha256::digest(&body));
+    ensure!(
+        found.eq_ignore_ascii_case(digest),
+        "what is behind {place} has SHA-256 {found}, not the {digest} of the kernel's command line"
+    );
+    let text = String::from_utf8(body.into());
+    let text = text
+        .ok()
+        .with_context(|| format!("what is behind {place} is not UTF-8"))?;
+    Ok(Secret::new(text))
+}
+
+async fn ask(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {
+    let host = uri.host().context("it names no host")?.to_owned();
+    // An IPv6 address is in brackets.
+    let name = host
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .to_owned();
+    let tls = match uri.scheme_str() {
+        Some("http") => false,
+        Some("https") => true,
+        _ => bail!("it begins with neither http:// nor https://"),
+    };
+    ensure!(
+        tls || pin.is_none(),
+        "machined.config.pin= is for https:// alone"
+    );
+    let port = uri.port_u16().unwrap_or(if tls { 443 } else { 80 });
+    let tcp = TcpStream::connect((name.as_str(), port)).await?;
+    if !tls {
+        return request(TokioIo::new(tcp), uri).await;
+    }
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config(pin)?));
+    let stream = connector.connect(ServerName::try_from(name)?, tcp).await?;
+    request(TokioIo::new(stream), uri).await
+}
+
+async fn request<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    stream: TokioIo<S>,
+    uri: &Uri,
+) -> anyhow::Result<Bytes> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+    tokio::spawn(connection);
+    let path = uri.path_and_query().map_or("/", |path| path.as_str());
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    let (user, host) = match authority.rsplit_once('@') {
+        Some((user, host)) => (Some(user), host),
+        None => (None, authority),
+    };
+    let mut request = Request::get(path).header(header::HOST, host);
+    if let Some(user) = user {
+        let user = BASE64.encode(&decoded(user));
+        request = request.header(header::AUTHORIZATION, format!("Basic {user}"));
+    }
+    let request = request.body(Empty::<Bytes>::new())?;
+    let answer = sender.send_request(request).await?;
+    ensure!(
+        answer.status() == StatusCode::OK,
+        "the answer is {}",
+        answer.status()
+    );
+    let body = Limited::new(answer.into_body(), machined_proto::DOCUMENT_LIMIT);
+    let body = body.collect().await;
+    Ok(body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes())
+}
+
+/// What `%40` and its like stand for.
+fn decoded(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let byte = part.get(..2);
+        let byte = byte.and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok());
+        match byte {
+            Some(byte) => bytes.extend([&byte, &part.as_bytes()[2..]].concat()),
+            None => bytes.extend([b"%", part.as_bytes()].concat()),
+        }
+    }
+    bytes
+}
+
+/// The digest says whether it is the right document, whoever serves it. TLS keeps others from reading along where the server's key is
+/// pinned: else who sits on the way can show any certificate, and hand it on.
+fn config(pin: Option<&str>) -> anyhow::Result<ClientConfig> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let algorithms = provider.signature_verification_algorithms;
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Anybody {
+            algorithms,
+            pin: pin.map(str::to_ascii_lowercase),
+        }))
+        .with_no_client_auth();
+    Ok(config)
+}
+
+/// Takes any certificate, of whom has its key; or that of one key alone.
+#[derive(Debug)]
+pub struct Anybody {
+    /// What a handshake may be signed with.
+    pub algorithms: WebPkiSupportedAlgorithms,
+    /// Its SHA-256.
+    pub pin: Option<String>,
+}
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let facts = machine_pki::inspect_der(end_entity);
+        let found = facts.map_or_else(|_| String::new(), |facts| facts.spki_sha256);
+        match &self.pin {
+            Some(pin) if *pin != found => Err(rustls::Error::General(format!(
+                "its key has SHA-256 {found}, not the {pin} of machined.config.pin="
+            ))),
+            _ => Ok(ServerCertVerified::assertion()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        rustls::crypto::verify_tls12_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::testing::cluster;
+
+    #[test]
+    fn a_url_without_its_digest_is_no_source() {
+        assert_eq!(asked("quiet machined.configs=x").unwrap(), None);
+        let both = "a machined.config=http://h/x machined.config.sha256=ab b";
+        let expected = Asked {
+            url: "http://h/x",
+            digest: "ab",
+            pin: None,
+        };
+        assert_eq!(asked(both).unwrap(), Some(expected));
+        let pinned = format!("{both} machined.config.pin=cd");
+        let pin = Some("cd");
+        assert_eq!(asked(&pinned).unwrap(), Some(Asked { pin, ..expected }));
+        assert!(asked("machined.config=http://h/x").is_err());
+    }
+
+    /// Where this is answered, and what is asked there.
+    async fn serve(answer: &'static str) -> (String, Arc<Mutex<String>>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let heard = Arc::new(Mutex::new(String::new()));
+        let said = Arc::clone(&heard);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                answer_once(stream, answer, &said).await;
+            }
+        });
+        (address.to_string(), heard)
+    }
+
+    /// The same by TLS, with a certificate that nobody vouches for.
+    async fn serve_by_tls(answer: &'static str) -> (String, Arc<Mutex<String>>) {
+        let own = cluster::cluster().machine("cp1");
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(cluster::chain(&own.certificate_pem), cluster::key(&own.key));
+        let tls = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let heard = Arc::new(Mutex::new(String::new()));
+        let said = Arc::clone(&heard);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                if let Ok(stream) = tls.accept(stream).await {
+                    answer_once(stream, answer, &said).await;
+                }
+            }
+        });
+        (address.to_string(), heard)
+    }
+
+    async fn answer_once(
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        answer: &str,
+        said: &Mutex<String>,
+    ) {
+        let mut bytes = [0; 1024];
+        let length = stream.read(&mut bytes).await.unwrap_or(0);
+        *said.lock().unwrap() = String::from_utf8_lossy(&bytes[..length]).into_owned();
+        let _ = stream.write_all(answer.as_bytes()).await;
+    }
+
+    fn of<'a>(url: &'a str, digest: &'a str) -> Asked<'a> {
+        let pin = None;
+        Asked { url, digest, pin }
+    }
+
+    #[tokio::test]
+    async fn only_what_has_the_digest_is_taken() {
+        let (host, heard) = serve("HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ntext").await;
+        let url = format!("http://rack:p%40ss@{host}/cp1.yaml?token=geheim");
+        let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(b"text"));
+        assert_eq!(get(of(&url, &digest)).await.unwrap().expose(), "text");
+        let said = heard.lock().unwrap().to_lowercase();
+        assert!(said.contains("/cp1.yaml?token=geheim"), "{said}");
+        assert!(said.contains(&format!("host: {host}\r\n")), "{said}");
+        let login = BASE64.encode(b"rack:p@ss").to_lowercase();
+        assert!(
+            said.contains(&format!("authorization: basic {login}\r\n")),
+            "{said}"
+        );
+
+        let nothing = "0".repeat(64);
+        let other = format!("{:#}", get(of(&url, &nothing)).await.unwrap_err());
+        assert!(other.contains(&digest), "{other}");
+        let (gone, _) = serve("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await;
+        let gone = format!("http://rack:p%40ss@{gone}/cp1.yaml?token=geheim");
+        let error = format!("{:#}", get(of(&gone, &digest)).await.unwrap_err());
+        assert!(error.contains("404"), "{error}");
+        // What opens it is in no message.
+        for secret in ["geheim", "cp1.yaml", "p%40ss", "p@ss"] {
+            assert!(
+                !other.contains(secret) && !error.contains(secret),
+                "{other}\n{error}"
+            );
+        }
+        for wrong in ["ftp://127.0.0.1/x", "nothing", "http://"] {
+            assert!(get(of(wrong, &digest)).await.is_err(), "{wrong}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_with_another_key_than_the_pinned_one_is_asked_for_nothing() {
+        let (host, heard) = serve_by_tls("HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ntext").await;
+        let url = format!("https://{host}/cp1.yaml");
+        let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(b"text"));
+        let ask = async |pin: &str| {
+            let pin = Some(pin);
+            get(Asked {
+                pin,
+                ..of(&url, &digest)
+            })
+            .await
+        };
+        let other = format!("{:#}", ask(&"0".repeat(64)).await.unwrap_err());
+        assert!(other.contains("machined.config.pin="), "{other}");
+        assert_eq!(*heard.lock().unwrap(), "");
+        let found = other.split_once("its key has SHA-256 ").unwrap().1;
+        let pin = found.split(',').next().unwrap();
+        assert_eq!(ask(pin).await.unwrap().expose(), "text");
+        let plain = Asked {
+            pin: Some(pin),
+            ..of("http://127.0.0.1:1/x", "")
+        };
+        let plain = format!("{:#}", get(plain).await.unwrap_err());
+        assert!(plain.contains("https:// alone"), "{plain}");
+    }
+}

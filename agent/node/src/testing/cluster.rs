@@ -1,0 +1,147 @@
+//! A cluster's documents and certificates, and ledgers in temporary folders that have them.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use machine_config::generate::{self, ClusterDescription, NodeDescription, NodeDocuments};
+use machine_config::{ClusterSecrets, EtcdClient, Role};
+use machine_pki::{Authority, AuthorityKind, Issued, LeafRequest, Secret, Usage};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::kubernetes_version;
+use crate::ledger::{Acceptance, Ledger};
+
+/// One cluster's authority and documents, made once: keys are slow to make.
+pub struct TestCluster {
+    pub authority: Authority,
+    pub control_plane: String,
+    pub worker: String,
+    /// The control plane's document without its secrets.
+    pub config: String,
+}
+
+/// A cluster's secrets and the documents of its machines cp1 and w1.
+pub fn documents(endpoint: &str) -> (ClusterSecrets, [NodeDocuments; 2]) {
+    documents_on(endpoint, None, SystemTime::now())
+}
+
+/// The same, made then, where etcd may be somebody else's, at this URL.
+pub fn documents_on(
+    endpoint: &str,
+    etcd: Option<(String, EtcdClient)>,
+    made: SystemTime,
+) -> (ClusterSecrets, [NodeDocuments; 2]) {
+    let (url, client) = etcd.unzip();
+    let secrets = generate::secrets_with(client, made).unwrap();
+    let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
+    let node = |hostname: &str, role| NodeDescription {
+        hostname: hostname.to_owned(),
+        role,
+    };
+    let description = ClusterDescription {
+        name: "demo".to_owned(),
+        endpoint: endpoint.to_owned(),
+        kubernetes_version: kubernetes_version(),
+        nodes: vec![node("cp1", Role::ControlPlane), node("w1", Role::Worker)],
+        etcd_endpoints: url.into_iter().collect(),
+        ..ClusterDescription::default()
+    };
+    let nodes = generate::documents(&description, &secrets, made).unwrap();
+    (secrets, nodes.try_into().unwrap())
+}
+
+impl TestCluster {
+    fn make() -> Self {
+        let (secrets, [node, worker]) = documents("10.0.2.15:6443");
+        let worker = worker.stream().expose().to_owned();
+        let pair = &secrets.machine_ca;
+        let key = pair.key.as_ref().unwrap();
+        Self {
+            authority: Authority::from_pem(AuthorityKind::Machine, &pair.certificate, key).unwrap(),
+            control_plane: node.stream().expose().to_owned(),
+            worker,
+            config: node.config,
+        }
+    }
+
+    /// What a machine of this name shows.
+    pub fn machine(&self, name: &str) -> Issued {
+        let request = request(name, machine_config::MACHINE_GROUP, Usage::Both);
+        self.authority.issue(&request, SystemTime::now()).unwrap()
+    }
+
+    pub fn client(&self, name: &str, organization: &str) -> Issued {
+        client(&self.authority, name, organization)
+    }
+}
+
+pub fn cluster() -> &'static TestCluster {
+    static CLUSTER: OnceLock<TestCluster> = OnceLock::new();
+    CLUSTER.get_or_init(TestCluster::make)
+}
+
+pub fn client(authority: &Authority, name: &str, organization: &str) -> Issued {
+    authority
+        .issue(
+            &request(name, organization, Usage::Client),
+            SystemTime::now(),
+        )
+        .unwrap()
+}
+
+/// An administrator's certificate for so long.
+pub fn admin_for(lifetime: Duration) -> Issued {
+    let request = LeafRequest {
+        lifetime,
+        ..request("alice", "machined:admin", Usage::Client)
+    };
+    let authority = &cluster().authority;
+    authority.issue(&request, SystemTime::now()).unwrap()
+}
+
+/// An administrator's certificate for the hour that begins then.
+pub fn admin_from(authority: &Authority, begin: SystemTime) -> Issued {
+    let request = request("alice", "machined:admin", Usage::Client);
+    authority.issue(&request, begin).unwrap()
+}
+
+fn request(name: &str, organization: &str, usage: Usage) -> LeafRequest {
+    LeafRequest {
+        common_name: name.to_owned(),
+        organizations: vec![organization.to_owned()],
+        usage,
+        dns: ["machine".to_owned()].into(),
+        ips: [std::net::Ipv4Addr::LOCALHOST.into()].into(),
+        lifetime: Duration::from_secs(3600),
+    }
+}
+
+pub fn ledger(directory: &Path) -> Arc<Ledger> {
+    Arc::new(Ledger::open(&directory.join("ledger"), crate::boot::clock()).unwrap())
+}
+
+/// A ledger with the control plane's document as generation 1.
+pub fn configured(directory: &Path) -> Arc<Ledger> {
+    enrolled(directory, &cluster().control_plane)
+}
+
+/// A ledger with a document as generation 1.
+pub fn enrolled(directory: &Path, text: &str) -> Arc<Ledger> {
+    let (ledger, text) = (ledger(directory), text.to_owned());
+    let bundle = machine_config::read(text.as_bytes()).unwrap();
+    let accepted = Acceptance::new(text, bundle, "test".to_owned());
+    ledger.accept(accepted).unwrap();
+    ledger
+}
+
+pub fn chain(pem: &str) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<_, _>>()
+        .unwrap()
+}
+
+pub fn key(pem: &Secret) -> PrivateKeyDer<'static> {
+    PrivateKeyDer::from_pem_slice(pem.expose().as_bytes()).unwrap()
+}

@@ -1,0 +1,24 @@
+//! What makes etcd's data anew from a copy: the unit's program, without systemd.
+
+use super::control_plane::etcd_tool;
+
+/// What systemd does with the unit.
+pub(crate) async fn restore(variables: &str) {
+    let unit = include_str!("../../../machined/dist/machined-etcd-restore.service");
+    let line = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/etcdutl "));
+    let mut line = line.unwrap().to_owned();
+    for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
+        line = line.replace(&format!("${{{name}}}"), value);
+        line = line.replace(&format!("${name}"), value);
+    }
+    let ran = tokio::process::Command::new(etcd_tool("etcdutl"))
+        .args(line.split_whitespace())
+        .kill_on_drop(true)
+        .output()
+        .await
+        .unwrap();
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success(), "{said}");
+}
