@@ -129,6 +129,7 @@ impl Fallback {
                 loops.iter().find(is)
             };
             let runtime = observed
+                .host
                 .units
                 .get("containerd.service")
                 .and_then(Probe::seen);
@@ -241,28 +242,29 @@ fn keep(ledger: &Ledger, extras: &Extras) {
 }
 
 fn etcd_answers(observed: &Observed) -> bool {
-    observed.etcd_health == Probe::Seen(()) || observed.members.seen().is_some()
+    observed.etcd.health == Probe::Seen(()) || observed.etcd.members.seen().is_some()
 }
 
 /// How often it was restarted, where it does its work.
 fn restarts(program: Program, observed: &Observed, stages: &[StageStatus]) -> Option<u32> {
-    let node_ready = observed.node.seen().is_some_and(|node| node.ready);
+    let node_ready = observed.kube.node.seen().is_some_and(|node| node.ready);
     let (stage, works) = match program {
         Program::Containerd => (Stage::Runtime, node_ready),
         Program::Kubelet => (Stage::Kubelet, node_ready),
-        Program::Etcd => (Stage::Etcd, observed.etcd_health == Probe::Seen(())),
-        Program::ApiServer => (Stage::Api, observed.api_server == Probe::Seen(())),
-        Program::ControllerManager | Program::Scheduler => {
-            (Stage::Controllers, observed.api_server == Probe::Seen(()))
-        }
+        Program::Etcd => (Stage::Etcd, observed.etcd.health == Probe::Seen(())),
+        Program::ApiServer => (Stage::Api, observed.kube.api_server == Probe::Seen(())),
+        Program::ControllerManager | Program::Scheduler => (
+            Stage::Controllers,
+            observed.kube.api_server == Probe::Seen(()),
+        ),
     };
     let settled = |status: &StageStatus| status.name == stage.word() && status.verdict == "settled";
     if !works || !stages.iter().any(settled) {
         return None;
     }
     let unit = format!("{program}.service");
-    let unit = observed.units.get(&unit).and_then(Probe::seen);
-    let pod = observed.static_pods.get(program.name());
+    let unit = observed.host.units.get(&unit).and_then(Probe::seen);
+    let pod = observed.kube.static_pods.get(program.name());
     unit.map(|unit| unit.restarts).or(pod.copied())
 }
 

@@ -165,6 +165,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
     let observed = &last.observed;
     let named = |name: &'static str, value: &str| vec![(name, value.to_owned())];
     let units = observed
+        .host
         .units
         .iter()
         .filter_map(|(name, seen)| Some((name, seen.seen()?)));
@@ -173,9 +174,10 @@ fn of_look(board: &Board) -> Vec<Metric> {
         active.push((named("unit", name), yes(unit.active_state == "active")));
         restarts.push((named("unit", name), f64::from(unit.restarts)));
     }
-    let pods = observed.static_pods.iter();
+    let pods = observed.kube.static_pods.iter();
     let pods = pods.map(|(name, restarts)| (named("pod", name), f64::from(*restarts)));
     let leaves = observed
+        .host
         .leaves
         .iter()
         .filter_map(|(name, seen)| Some((name, seen.seen()?)));
@@ -186,20 +188,23 @@ fn of_look(board: &Board) -> Vec<Metric> {
         )
     });
     let (mut size, mut free) = (Vec::new(), Vec::new());
-    for (place, room) in &observed.file_systems {
+    for (place, room) in &observed.host.file_systems {
         if let Probe::Seen(room) = room {
             size.push((named("mount", place), number(room.bytes)));
             free.push((named("mount", place), number(room.free_bytes)));
         }
     }
     let mut members: BTreeMap<(bool, bool), u32> = BTreeMap::new();
-    for member in observed.members.seen().into_iter().flatten() {
+    for member in observed.etcd.members.seen().into_iter().flatten() {
         *members
             .entry((!member.learner, member.answers()))
             .or_default() += 1;
     }
     // Where none is there yet its age is that of all time: whoever watches it hears of that, too.
-    let copied = match (&observed.backups.record, last.desired.backup_interval) {
+    let copied = match (
+        &observed.etcd.backups.record,
+        last.desired.etcd.backup_interval,
+    ) {
         (Probe::Unreadable(_), _) | (_, None) => Vec::new(),
         (Probe::Absent, _) => one(0.0),
         (Probe::Seen(seen), _) => {
@@ -207,7 +212,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
             one(seconds(last.map_or(0, |last| last.taken * 1000)))
         }
     };
-    let interval = last.desired.backup_interval;
+    let interval = last.desired.etcd.backup_interval;
     let interval = interval.map_or_else(Vec::new, |interval| one(interval.as_secs_f64()));
     let members = members.into_iter().map(|((votes, answers), count)| {
         let word = |is: bool| if is { "yes" } else { "no" }.to_owned();
@@ -219,13 +224,13 @@ fn of_look(board: &Board) -> Vec<Metric> {
     let orders = [
         (
             "bootstrap",
-            observed.bootstrap_ordered && !observed.bootstrap_done,
+            observed.orders.bootstrap_ordered && !observed.orders.bootstrap_done,
         ),
         (
             "etcd",
-            observed.etcd_order.seen().is_some_and(|order| !order.done),
+            observed.orders.etcd.seen().is_some_and(|order| !order.done),
         ),
-        ("power", observed.going_down),
+        ("power", observed.orders.going_down),
     ];
     let orders = orders.map(|(name, open)| (named("order", name), yes(open)));
     vec![
@@ -278,7 +283,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
         gauge(
             "machined_virtual_ip",
             "Whether the machine holds the virtual IP.",
-            one(yes(observed.holds_virtual_ip)),
+            one(yes(observed.host.holds_virtual_ip)),
         ),
     ]
 }

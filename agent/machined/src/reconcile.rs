@@ -106,7 +106,7 @@ impl Reconciler {
             let (board, ledger) = (&self.board, &self.ledger);
             let mut known_wrong = self.fallback.conditions(&entry);
             known_wrong.extend(volumes::conditions(entry.bundle.config.volumes()));
-            known_wrong.extend(backup::conditions(&observed.backups));
+            known_wrong.extend(backup::conditions(&observed.etcd.backups));
             let watch = &mut self.watch;
             let loops = watch
                 .tell(board, (ledger, &entry), told, &stages, known_wrong)
@@ -115,7 +115,7 @@ impl Reconciler {
             let seen = (&observed, &stages[..]);
             let other = self.fallback.note(&entry, &loops, seen, now);
             let settled_for = settled_for(&observed);
-            let node_ready = observed.node.seen().is_some_and(|node| node.ready);
+            let node_ready = observed.kube.node.seen().is_some_and(|node| node.ready);
             let intermediates = Intermediates {
                 observed,
                 desired,

@@ -79,7 +79,7 @@ impl Watch {
         stages: &[StageStatus],
         known: Vec<Condition>,
     ) -> Vec<Looping> {
-        self.endpoint_silent = observed.endpoint_silence.is_some();
+        self.endpoint_silent = observed.kube.endpoint_silence.is_some();
         let loops = self.loops(desired, observed).await;
         let refused = self.refused(entry, observed).await;
         let (unreadable, unwritable) = (ledger.unreadable(), ledger.unwritable());
@@ -116,7 +116,7 @@ impl Watch {
     async fn loops(&mut self, desired: &Desired, observed: &Observed) -> Vec<Looping> {
         let now = self.begun.elapsed();
         let (mut loops, mut pods) = (Vec::new(), Vec::new());
-        for (name, probe) in &observed.units {
+        for (name, probe) in &observed.host.units {
             let Probe::Seen(unit) = probe else { continue };
             // While it starts again, its last result is not its last end's.
             if unit.result != "success" {
@@ -144,9 +144,9 @@ impl Watch {
                 }
             }
         }
-        for (name, restarts) in &observed.static_pods {
+        for (name, restarts) in &observed.kube.static_pods {
             // Clients of the API server end where none answers: that is its story.
-            if observed.api_server != Probe::Seen(())
+            if observed.kube.api_server != Probe::Seen(())
                 && CONTROLLERS.iter().any(|(own, _)| own == name)
             {
                 self.crashes.forget(name);
@@ -176,7 +176,7 @@ impl Watch {
     // Their word counts once they were started with this config.
     async fn refused(&self, entry: &Entry, observed: &Observed) -> Vec<KernelRefusal> {
         let told = |unit| {
-            let seen = observed.units.get(unit).and_then(Probe::seen);
+            let seen = observed.host.units.get(unit).and_then(Probe::seen);
             seen.filter(|seen| seen.inputs.is_some())
         };
         let (Some(sysctl), Some(modules)) = (told(SYSCTL), told(MODULES)) else {
@@ -221,14 +221,18 @@ impl Watch {
 
     // A pod's silence counts while kubelet runs: without it etcd's absence is kubelet's.
     fn etcd_silent(&mut self, desired: &Desired, observed: &Observed) -> Option<Duration> {
-        let unit = observed.units.get("kubelet.service").and_then(Probe::seen);
+        let unit = observed
+            .host
+            .units
+            .get("kubelet.service")
+            .and_then(Probe::seen);
         let kubelet = unit.is_some_and(|unit| unit.active_state == "active");
-        let told = desired.etcd.as_ref().is_some_and(|file| {
-            let seen = observed.files.get(&file.path);
+        let told = desired.etcd.start.as_ref().is_some_and(|file| {
+            let seen = observed.host.files.get(&file.path);
             matches!(seen, Some(Probe::Seen(_)))
         });
-        let should = told && (desired.etcd_unit || kubelet);
-        if !should || observed.etcd_health == Probe::Seen(()) {
+        let should = told && (desired.etcd.is_unit || kubelet);
+        if !should || observed.etcd.health == Probe::Seen(()) {
             self.etcd_silent = None;
             return None;
         }

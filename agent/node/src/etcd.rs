@@ -38,7 +38,7 @@ const METRICS: u64 = 4 << 20;
 /// Whether the member that should serve here is healthy. `Absent`: nobody
 /// listens, or none should.
 pub async fn health(desired: &Desired, node_ip: IpAddr) -> Probe<()> {
-    if desired.etcd.is_none() {
+    if desired.etcd.start.is_none() {
         return Probe::Absent;
     }
     ask(loopback(node_ip)).await

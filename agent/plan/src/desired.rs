@@ -2,25 +2,26 @@
 //! decide, before anything is looked at.
 
 mod document;
+mod etcd;
 mod host;
+mod node;
 mod objects;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use machine_config::{ClusterSecrets, EtcdRunAs, MachineConfig, Role};
+use machine_config::{ClusterSecrets, MachineConfig, Role};
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::address::choose_second_ip;
 use crate::digest::digest;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::membership::Membership;
-use crate::render::{self, Earlier, EtcdWish, Kept, Leaf, LeftOut};
-use objects::objects;
-pub use objects::objects_digest;
+use crate::render::{self, Earlier, EtcdWish, Leaf};
+pub use etcd::EtcdDesired;
+pub use node::NodeDesired;
+pub use objects::{Objects, objects_digest};
 
 /// Where the built-in network's configuration goes; its content depends on
 /// what the cluster gave this node.
@@ -126,50 +127,19 @@ pub struct Desired {
     pub control_planes: Vec<IpAddr>,
     /// kubelet; none on a machine that is no node.
     pub kubelet: Option<Unit>,
-    /// This control plane's etcd is on other machines: those of role `etcd`, or somebody else's.
-    pub etcd_elsewhere: bool,
-    /// Where it is then, if that is on the cluster's machines of role `etcd`.
-    pub etcd_machines: Vec<IpAddr>,
-    /// What etcd is started from, its manifest or its unit's arguments: written only where a cluster may
-    /// start or exists.
-    pub etcd: Option<RenderedFile>,
-    /// What is as right once etcd has begun: the last one is written then, the others are left where
-    /// they are, for a change would restart it for nothing.
-    pub etcd_begun: Vec<RenderedFile>,
-    /// Whether this machine's member is a unit, [`ETCD`], and no static pod.
-    pub etcd_unit: bool,
-    /// How often etcd's data is copied by itself, on a machine that has a member; none where nobody asked for it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backup_interval: Option<Duration>,
-    /// Whether the copies are sent to storage, too.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub backup_sends: bool,
-    /// Where this machine's member of etcd is reached by others.
-    pub etcd_peer_url: String,
     /// The API server's manifest.
     pub api_server: Option<RenderedFile>,
     /// The manifests of what is a client of the API server: controller manager, scheduler.
     pub controllers: Vec<RenderedFile>,
-    /// Objects to apply, in order.
+    /// This machine's member of etcd, or where its etcd is instead.
+    #[serde(flatten)]
+    pub etcd: EtcdDesired,
+    /// What a control plane keeps in the cluster.
     #[serde(skip)]
-    pub objects: Vec<Value>,
-    /// Which of them are the cluster's own once they were applied, by their keys.
-    #[serde(skip)]
-    pub kept_objects: BTreeMap<String, Kept>,
-    /// Those of other configs that this one does not want, by kind and name. They follow from the ones above.
-    #[serde(skip)]
-    pub unwanted_objects: Vec<Value>,
-    /// Those that an earlier config of this machine brought, see [`Desired::after`].
-    #[serde(skip)]
-    pub left_out: Vec<LeftOut>,
-    /// Labels of the node.
-    pub node_labels: Vec<(String, String)>,
-    /// Annotations of the node.
-    pub node_annotations: Vec<(String, String)>,
-    /// Taints of the node.
-    pub node_taints: Vec<(String, String, String)>,
-    /// Keys of taints that it does not have.
-    pub node_untainted: Vec<&'static str>,
+    pub objects: Objects,
+    /// What this machine's node object says.
+    #[serde(flatten)]
+    pub node: NodeDesired,
     /// The addresses that its kubelet is told to be known by.
     #[serde(skip)]
     node_ips: Vec<IpAddr>,
@@ -196,7 +166,6 @@ impl Desired {
         let control_plane = config.role().is_control_plane();
         let node = config.role().has_node();
         let member = config.has_etcd_member();
-        let etcd_unit = member && config.etcd_run_as() == EtcdRunAs::Unit;
         let encryption = render::encryption(&secrets.encryption).filter(|_| control_plane);
         let wish = match joined {
             Some(joined) => EtcdWish::Join {
@@ -219,22 +188,12 @@ impl Desired {
             let index = pods.iter().position(|p| p.path.ends_with(name));
             index.map(|i| pods.remove(i))
         };
-        let etcd = match etcd_unit {
-            true => Some(render::etcd_file(config, facts, &wish)),
-            false => taken("/etcd.yaml"),
-        };
+        let etcd = EtcdDesired::new(config, facts, &wish, || taken("/etcd.yaml"));
         let api_server = taken("/kube-apiserver.yaml");
         let joins = member && joined.is_none_or(|joined| !joined.voter);
-        let marks = render::node_marks(config);
-        let taint =
-            |t: &machine_config::Taint| (t.key.clone(), t.value.clone(), t.effect.to_string());
         let (host, mut names) = host::host_units(config, facts);
         names.extend(render::dns_forward(config, facts));
         names.extend(render::trusted(config));
-        let (objects, kept_objects) = match control_plane {
-            true => objects(config, secrets, token_expires),
-            false => Default::default(),
-        };
         let mut authorities = render::authorities(config, secrets);
         authorities.extend(encryption);
         authorities.extend(render::program_files(config));
@@ -268,45 +227,13 @@ impl Desired {
             leaves: render::leaves(config, facts),
             authorities,
             etcd,
-            etcd_elsewhere: config.etcd_is_elsewhere(),
-            etcd_machines: match config.etcd_members() {
-                Some(members) if control_plane => members.to_vec(),
-                _ => Vec::new(),
-            },
-            etcd_begun: match member {
-                true => {
-                    let first = EtcdWish::New {
-                        name: hostname.clone(),
-                    };
-                    [first, EtcdWish::Begun]
-                        .iter()
-                        .map(|wish| render::etcd_file(config, facts, wish))
-                        .collect()
-                }
-                false => Vec::new(),
-            },
-            etcd_unit,
-            backup_interval: config
-                .etcd_backup()
-                .filter(|_| member)
-                .map(|backup| backup.interval),
-            backup_sends: config
-                .etcd_backup()
-                .is_some_and(|backup| backup.store.is_some()),
-            etcd_peer_url: render::etcd_peer_url(facts.node_ip),
             api_server,
             controllers: pods,
-            unwanted_objects: match control_plane {
-                true => render::unwanted_objects(config, &objects),
-                false => Vec::new(),
+            objects: match control_plane {
+                true => Objects::new(config, secrets, token_expires),
+                false => Objects::default(),
             },
-            objects,
-            kept_objects,
-            left_out: Vec::new(),
-            node_labels: marks.labels.into_iter().collect(),
-            node_annotations: marks.annotations.into_iter().collect(),
-            node_untainted: marks.untainted,
-            node_taints: marks.taints.iter().map(taint).collect(),
+            node: NodeDesired::new(config),
             mtu: facts.mtu,
             config: config.clone(),
             hostname,
@@ -315,12 +242,12 @@ impl Desired {
 
     /// The same on a machine that had these configs before, oldest first.
     #[must_use]
-    pub fn after(self, earlier: &[Earlier<'_>]) -> Self {
-        let left_out = match self.role.is_control_plane() {
-            true => render::left_out(earlier, &self.objects),
+    pub fn after(mut self, earlier: &[Earlier<'_>]) -> Self {
+        self.objects.left_out = match self.role.is_control_plane() {
+            true => render::left_out(earlier, &self.objects.wanted),
             false => Vec::new(),
         };
-        Self { left_out, ..self }
+        self
     }
 
     /// Every file whose content is known beforehand.
@@ -329,7 +256,7 @@ impl Desired {
         of_units
             .chain(&self.names)
             .chain(&self.authorities)
-            .chain(&self.etcd)
+            .chain(&self.etcd.start)
             .chain(&self.api_server)
             .chain(&self.controllers)
     }
@@ -337,12 +264,12 @@ impl Desired {
     /// etcd's unit, reading this; none where its member is a static pod.
     pub fn etcd_unit_of(&self, arguments: &RenderedFile) -> Option<Unit> {
         let unit = || Unit::new(ETCD, "/etc/etcd/", vec![arguments.clone()]);
-        self.etcd_unit.then(unit)
+        self.etcd.is_unit.then(unit)
     }
 
     /// The name of every unit that is looked at.
     pub fn unit_names(&self) -> impl Iterator<Item = &'static str> {
-        let etcd = self.etcd_unit.then_some(ETCD);
+        let etcd = self.etcd.is_unit.then_some(ETCD);
         self.units().map(|unit| unit.name).chain(etcd)
     }
 

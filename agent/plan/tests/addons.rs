@@ -37,7 +37,7 @@ fn names(objects: &[Value]) -> BTreeSet<String> {
 }
 
 fn find<'a>(desired: &'a Desired, name: &str) -> &'a Value {
-    let mut objects = desired.objects.iter();
+    let mut objects = desired.objects.wanted.iter();
     objects.find(|object| object_name(object) == name).unwrap()
 }
 
@@ -54,9 +54,9 @@ const DEPLOYMENT: &str = "Deployment kube-system/coredns";
 #[test]
 fn dns_is_on_every_node_and_a_pod_asks_its_own() {
     let desired = desired(&config("v1.37.0", "embedded", ""));
-    assert!(names(&desired.objects).is_superset(&DNS.map(str::to_owned).into()));
+    assert!(names(&desired.objects.wanted).is_superset(&DNS.map(str::to_owned).into()));
     assert_eq!(
-        names(&desired.unwanted_objects),
+        names(&desired.objects.unwanted),
         [DEPLOYMENT.to_owned()].into()
     );
     let pod = &find(&desired, "DaemonSet kube-system/coredns")["spec"]["template"]["spec"];
@@ -82,23 +82,21 @@ fn dns_is_on_every_node_and_a_pod_asks_its_own() {
 #[test]
 fn what_another_config_had_of_dns_goes() {
     let registry = desired(&config("v1.37.0", "registry.example/k8s", ""));
-    assert!(names(&registry.objects).contains(DEPLOYMENT));
+    assert!(names(&registry.objects.wanted).contains(DEPLOYMENT));
     assert_eq!(
-        names(&registry.unwanted_objects),
+        names(&registry.objects.unwanted),
         [DNS[4].to_owned()].into()
     );
 
     let off = desired(&config("v1.37.0", "embedded", "  dns: {enabled: false}\n"));
     let mut all: BTreeSet<String> = DNS.map(str::to_owned).into();
-    assert!(names(&off.objects).is_disjoint(&all));
+    assert!(names(&off.objects.wanted).is_disjoint(&all));
     all.insert(DEPLOYMENT.to_owned());
-    assert_eq!(names(&off.unwanted_objects), all);
+    assert_eq!(names(&off.objects.unwanted), all);
     // It is planned with the objects, and once.
     let look = |applied| {
-        let observed = Observed {
-            applied,
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.kube.applied = applied;
         verdict(Stage::Cluster, &off, &observed, 0).unwrap()
     };
     let Verdict::Act { actions } = look(None) else {
@@ -112,7 +110,7 @@ fn what_another_config_had_of_dns_goes() {
     else {
         panic!("{actions:?}");
     };
-    assert_eq!(*unwanted, off.unwanted_objects);
+    assert_eq!(*unwanted, off.objects.unwanted);
     assert_eq!(look(Some(digest.clone())), Verdict::Settled);
 }
 
@@ -122,12 +120,15 @@ fn dns_that_a_manifest_brings_is_the_only_one() {
                     metadata: {name: kube-dns, namespace: kube-system}\n";
     let own = desired(&config("v1.37.0", "embedded", manifest));
     let of_dns: BTreeSet<String> = DNS.map(str::to_owned).into();
-    let there: Vec<_> = names(&own.objects).intersection(&of_dns).cloned().collect();
+    let there: Vec<_> = names(&own.objects.wanted)
+        .intersection(&of_dns)
+        .cloned()
+        .collect();
     assert_eq!(there, [DNS[5]]);
-    assert!(!names(&own.unwanted_objects).contains(DNS[5]));
+    assert!(!names(&own.objects.unwanted).contains(DNS[5]));
     let both = format!("{manifest}  dns: {{enabled: true}}\n");
     let both = desired(&config("v1.37.0", "embedded", &both));
-    assert!(names(&both.objects).contains(DNS[4]));
+    assert!(names(&both.objects.wanted).contains(DNS[4]));
 }
 
 #[test]
@@ -190,17 +191,15 @@ fn a_kube_proxy_that_is_off_leaves_nothing() {
         "  proxy: {enabled: false}\n",
     ));
     let all: BTreeSet<String> = PROXY.map(str::to_owned).into();
-    assert!(names(&off.objects).is_disjoint(&all));
-    assert!(names(&off.unwanted_objects).is_superset(&all));
+    assert!(names(&off.objects.wanted).is_disjoint(&all));
+    assert!(names(&off.objects.unwanted).is_superset(&all));
     let on = desired(&config("v1.37.0", "embedded", ""));
-    assert!(names(&on.unwanted_objects).is_disjoint(&all));
+    assert!(names(&on.objects.unwanted).is_disjoint(&all));
 
     let routes = |desired: &Desired, proxy_left| {
-        let observed = Observed {
-            proxy_left,
-            routes: Probe::Seen(Vec::new()),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.kube.proxy_left = proxy_left;
+        observed.host.routes = Probe::Seen(Vec::new());
         verdict(Stage::Routes, desired, &observed, 0).unwrap()
     };
     let cleanup = Action::RestartUnit {

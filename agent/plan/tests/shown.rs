@@ -1,9 +1,15 @@
 //! What `plan -o json` shows keeps its form: other people's programs read it.
 
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
+
+mod support;
+
 use std::collections::BTreeMap;
 
 use machine_plan::action::Action;
 use machine_plan::backup::{BackupRun, BackupsSeen, RunEnd, Runs};
+use machine_plan::desired::Desired;
+use machine_plan::observed::Observed;
 use machine_plan::render::NodeChange;
 use serde_json::json;
 
@@ -67,4 +73,37 @@ fn copies_are_told_of_by_kind_and_by_the_last_of_all() {
             serde_json::to_value(&seen.sending.last).unwrap()
         );
     }
+}
+
+fn keys(shown: impl serde::Serialize) -> String {
+    let shown = serde_json::to_value(shown).unwrap();
+    let mut keys: Vec<_> = shown.as_object().unwrap().keys().cloned().collect();
+    keys.sort();
+    keys.join(" ")
+}
+
+#[test]
+fn what_is_observed_is_one_flat_object() {
+    let known = "addresses alarms alarms_left api_server applied backups begun_elsewhere boot \
+        bootstrap_done bootstrap_earlier bootstrap_ordered bootstrap_since defragmented endpoint \
+        endpoint_silence etcd_astray etcd_data etcd_health etcd_listens etcd_order etcd_runs \
+        etcd_told file_systems files going_down holds_virtual_ip hostname keeps_leadership \
+        kubelet_certificate kubelet_gives_anew leads_though_slow leaves locked_secrets members \
+        members_falter membership node node_ip on_trial peers proxy_left renewed restored retire \
+        routes serving serving_told slow_writes static_pods turn units up";
+    assert_eq!(keys(Observed::default()), known);
+}
+
+#[test]
+fn what_is_desired_is_one_flat_object() {
+    let config = support::config(include_str!("golden/v1.33.12-controlplane/config.yaml"));
+    let facts = support::facts(&config);
+    let mut desired = Desired::new(&config, &support::secrets(), &facts, None, None);
+    desired.etcd.backup_interval = Some(std::time::Duration::from_secs(60));
+    desired.etcd.backup_sends = true;
+    let known = "api_server authorities backup_interval backup_sends control_planes controllers etcd \
+        etcd_begun etcd_elsewhere etcd_machines etcd_peer_url etcd_unit firewall host hostname \
+        kubelet leaves load_balancer names node_annotations node_labels node_taints node_untainted \
+        role runtime virtual_ip";
+    assert_eq!(keys(desired), known);
 }

@@ -30,11 +30,12 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
             }
         };
         let desired = Desired::new(config, &secrets, &HostFacts::at(NOBODYS), None, None);
-        for object in &desired.objects {
+        for object in &desired.objects.wanted {
             collect(object, &mut images);
         }
         let manifests = desired
             .etcd
+            .start
             .iter()
             .chain(&desired.api_server)
             .chain(&desired.controllers);

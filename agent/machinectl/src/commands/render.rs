@@ -43,7 +43,7 @@ pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
         let desired = desired(args, &document)?;
         let mut files: Vec<RenderedFile> = desired.files().cloned().collect();
         files.sort_by(|a, b| a.path.cmp(&b.path));
-        let objects = objects(args, &desired.objects);
+        let objects = objects(args, &desired.objects.wanted);
         match &args.output {
             Some(folder) => write(args, &folder.join(document.hostname()), &files, &objects)?,
             None => print(args, &document.hostname(), &files, &objects)?,

@@ -112,11 +112,11 @@ pub(super) fn claimed(
     let shared = shared.chain(config.virtual_ips());
     let named = config.control_planes().iter().chain(remembered);
     let named = named.chain(config.etcd_members().unwrap_or_default());
-    let peers = observed.and_then(|seen| seen.peers.seen());
+    let peers = observed.and_then(|seen| seen.kube.peers.seen());
     let peers = peers.iter().flat_map(|peers| peers.iter());
     let others = peers.filter(|peer| peer.name != name);
     let others = others.flat_map(|peer| &peer.known_by.addresses);
-    let own = observed.iter().flat_map(|seen| &seen.addresses);
+    let own = observed.iter().flat_map(|seen| &seen.host.addresses);
     shared
         .chain(named.chain(others).chain(own).copied())
         .collect()

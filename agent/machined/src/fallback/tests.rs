@@ -51,11 +51,9 @@ fn well(restarts: u32) -> (Observed, [StageStatus; 1]) {
         restarts,
         ..UnitSeen::default()
     };
-    let observed = Observed {
-        node: Probe::Seen(node),
-        units: BTreeMap::from([("kubelet.service".to_owned(), Probe::Seen(unit))]),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.kube.node = Probe::Seen(node);
+    observed.host.units = BTreeMap::from([("kubelet.service".to_owned(), Probe::Seen(unit))]);
     let settled = StageStatus {
         name: Stage::Kubelet.word(),
         verdict: "settled",
@@ -107,7 +105,7 @@ fn kubelet_has_refused_nothing_where_containerd_is_away() {
         ..UnitSeen::default()
     };
     let containerd = "containerd.service".to_owned();
-    observed.units.insert(containerd, Probe::Seen(away));
+    observed.host.units.insert(containerd, Probe::Seen(away));
     let seen = (&observed, &stages[..]);
     assert!(!fallback.note(&entry, &[looping("kubelet")], seen, Instant::now()));
     let both = [looping("kubelet"), looping("containerd")];
@@ -257,7 +255,7 @@ fn an_api_server_without_etcd_has_refused_nothing() {
     let mut observed = Observed::default();
     let now = Instant::now();
     assert!(!fallback.note(&entry, &looping, (&observed, &[]), now));
-    observed.etcd_health = Probe::Seen(());
+    observed.etcd.health = Probe::Seen(());
     assert!(fallback.note(&entry, &looping, (&observed, &[]), now));
 }
 

@@ -109,7 +109,7 @@ impl NodeControl {
             at.extend(cluster::remembered(&joined, &own_url));
         }
         if let Some(last) = self.board.intermediates()
-            && let Probe::Seen(members) = &last.observed.members
+            && let Probe::Seen(members) = &last.observed.etcd.members
         {
             at.extend(members.iter().filter_map(cluster::address));
         }

@@ -47,10 +47,10 @@ pub(super) const SETTLED: Duration = Duration::from_secs(300);
 
 /// The pause after a look at a settled machine.
 pub(super) fn settled_for(observed: &Observed) -> Duration {
-    if observed.holds_virtual_ip && observed.members.seen().is_some() {
+    if observed.host.holds_virtual_ip && observed.etcd.members.seen().is_some() {
         return LEADS;
     }
-    match observed.proxy_left {
+    match observed.kube.proxy_left {
         ProxyLeft::Runs => ENDS,
         ProxyLeft::Nothing | ProxyLeft::Rules => SETTLED,
     }
@@ -74,20 +74,19 @@ mod tests {
             applied: Probe::Absent,
         };
         let pause = |members: usize, holds_virtual_ip| {
-            settled_for(&Observed {
-                holds_virtual_ip,
-                members: Probe::Seen(vec![member.clone(); members]),
-                ..Observed::default()
+            settled_for(&{
+                let mut observed = Observed::default();
+                observed.host.holds_virtual_ip = holds_virtual_ip;
+                observed.etcd.members = Probe::Seen(vec![member.clone(); members]);
+                observed
             })
         };
         // A first member too: the others may come at any time.
         assert_eq!([pause(3, true), pause(1, true)], [LEADS; 2]);
         assert_eq!(pause(3, false), SETTLED);
         // Without an etcd of its own.
-        let without = Observed {
-            holds_virtual_ip: true,
-            ..Observed::default()
-        };
+        let mut without = Observed::default();
+        without.host.holds_virtual_ip = true;
         assert_eq!(settled_for(&without), SETTLED);
     }
 

@@ -88,12 +88,12 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
         found.push(Condition::new(Kind::ClockWrong, "clock", why));
     }
     if look.etcd_silent.is_some_and(|s| s >= ETCD_SILENCE) {
-        let message = match &look.observed.etcd_health {
+        let message = match &look.observed.etcd.health {
             Probe::Unreadable(why) => format!("it does not say that it is healthy: {why}"),
             _ => "nothing listens on its health port".to_owned(),
         };
         let down = Condition::new(Kind::EtcdDown, "etcd", message);
-        found.push(match look.observed.units.contains_key(ETCD) {
+        found.push(match look.observed.host.units.contains_key(ETCD) {
             true => down.next("see machinectl logs etcd; its data is on /var/lib/etcd"),
             false => down,
         });
@@ -101,6 +101,7 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
     etcd(look.observed, &mut found);
     let locked: Vec<_> = look
         .observed
+        .kube
         .locked_secrets
         .iter()
         .map(String::as_str)
@@ -112,7 +113,7 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
         );
         found.push(Condition::new(Kind::SecretsLocked, "config", message));
     }
-    if let Some(silence) = &look.observed.endpoint_silence
+    if let Some(silence) = &look.observed.kube.endpoint_silence
         && silence.seconds >= ENDPOINT_SILENCE
     {
         let message = format!(
@@ -146,16 +147,20 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
 
 /// What this machine's member says of its database, and how it writes.
 fn etcd(observed: &Observed, found: &mut Vec<Condition>) {
-    let own = observed.membership.seen().map(|joined| joined.id);
-    let told = own.and_then(|own| observed.etcd_told.get(&own));
-    let full = observed.alarms.iter().any(|(_, alarm)| alarm == NOSPACE);
+    let own = observed.etcd.membership.seen().map(|joined| joined.id);
+    let told = own.and_then(|own| observed.etcd.told.get(&own));
+    let full = observed
+        .etcd
+        .alarms
+        .iter()
+        .any(|(_, alarm)| alarm == NOSPACE);
     if let Some(told) = told.filter(|told| full || told.fills()) {
         let [used, quota] = [told.db_bytes_in_use, told.quota()].map(|bytes| bytes >> 20);
         let writes = if full { ", and takes no writes" } else { "" };
         let message = format!("its database holds {used} MiB of {quota} MiB{writes}");
         found.push(Condition::new(Kind::EtcdFull, "etcd", message));
     }
-    if let Some(writes) = &observed.slow_writes {
+    if let Some(writes) = &observed.etcd.slow_writes {
         let SlowWrites { slow, all, seconds } = writes;
         let message = format!(
             "{slow} of {all} writes to its log within {seconds} s took longer than half a second; 0.01 s are usual"
@@ -165,7 +170,7 @@ fn etcd(observed: &Observed, found: &mut Vec<Condition>) {
 }
 
 fn units(look: &Look<'_>, found: &mut Vec<Condition>) {
-    let units = &look.observed.units;
+    let units = &look.observed.host.units;
     let silent = units.iter().find_map(|(unit, probe)| match probe {
         Probe::Unreadable(why) => Some((unit, why)),
         _ => None,
@@ -193,7 +198,7 @@ fn units(look: &Look<'_>, found: &mut Vec<Condition>) {
 }
 
 fn file_systems(look: &Look<'_>, found: &mut Vec<Condition>) {
-    for (place, probe) in &look.observed.file_systems {
+    for (place, probe) in &look.observed.host.file_systems {
         let Probe::Seen(room) = probe else { continue };
         let was = |c: &Condition| c.kind == Kind::DiskFull && c.object == *place;
         if let Some(message) = short_of(room, look.before.iter().any(was)) {

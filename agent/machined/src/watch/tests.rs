@@ -84,15 +84,13 @@ fn a_well_machine_has_none() {
         free_bytes: 5 << 30,
         free_files: Some(1_000_000),
     };
-    let observed = Observed {
-        file_systems: BTreeMap::from([("/var".to_owned(), Probe::Seen(room))]),
-        etcd_health: Probe::Seen(()),
-        units: BTreeMap::from([(
-            "kubelet.service".to_owned(),
-            Probe::Seen(UnitSeen::default()),
-        )]),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.host.file_systems = BTreeMap::from([("/var".to_owned(), Probe::Seen(room))]);
+    observed.etcd.health = Probe::Seen(());
+    observed.host.units = BTreeMap::from([(
+        "kubelet.service".to_owned(),
+        Probe::Seen(UnitSeen::default()),
+    )]);
     assert_eq!(look(&observed, |_| {}), []);
 }
 
@@ -165,10 +163,8 @@ fn a_config_for_another_image_says_what_to_write() {
 
 #[test]
 fn etcds_silence_has_patience_and_a_name_of_its_own() {
-    let sick = Observed {
-        etcd_health: Probe::Unreadable("HTTP/1.0 503".to_owned()),
-        ..Observed::default()
-    };
+    let mut sick = Observed::default();
+    sick.etcd.health = Probe::Unreadable("HTTP/1.0 503".to_owned());
     let after = |seconds| {
         let silent = Some(Duration::from_secs(seconds));
         look(&sick, |look| look.etcd_silent = silent)
@@ -178,10 +174,8 @@ fn etcds_silence_has_patience_and_a_name_of_its_own() {
     assert!(after(60)[0].message.contains("503"));
     assert!(after(60)[0].next_step.contains("machinectl logs kubelet"));
     let unit = (ETCD.to_owned(), Probe::Seen(UnitSeen::default()));
-    let sick = Observed {
-        units: BTreeMap::from([unit]),
-        ..sick.clone()
-    };
+    let mut sick = sick.clone();
+    sick.host.units = BTreeMap::from([unit]);
     let minute = Some(Duration::from_secs(60));
     let found = look(&sick, |look| look.etcd_silent = minute);
     assert!(found[0].next_step.contains("machinectl logs etcd"));
@@ -191,10 +185,8 @@ fn etcds_silence_has_patience_and_a_name_of_its_own() {
 fn a_silent_bus_is_one_condition_however_many_units_it_hides() {
     let silent = || Probe::Unreadable("broken pipe".to_owned());
     let units = ["a.service", "b.service"].map(|name| (name.to_owned(), silent()));
-    let observed = Observed {
-        units: units.into(),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.host.units = units.into();
     let found = look(&observed, |_| {});
     assert_eq!(kinds(&found), [Kind::BusAway]);
     assert!(found[0].message.contains("broken pipe"));
@@ -312,18 +304,19 @@ fn a_condition_is_said_once_when_it_comes_and_once_when_it_goes() {
 fn etcds_room_and_disk_are_told_in_figures() {
     let id = MemberId(1);
     let joined = Membership::of(&[], id, "cp1", true);
-    let filled = |used: u64, alarm: &[&str]| Observed {
-        membership: Probe::Seen(joined.clone()),
-        etcd_told: BTreeMap::from([(
+    let filled = |used: u64, alarm: &[&str]| {
+        let mut observed = Observed::default();
+        observed.etcd.membership = Probe::Seen(joined.clone());
+        observed.etcd.told = BTreeMap::from([(
             id,
             Told {
                 db_bytes: 2000 << 20,
                 db_bytes_in_use: used << 20,
                 ..Told::default()
             },
-        )]),
-        alarms: alarm.iter().map(|word| (id, (*word).to_owned())).collect(),
-        ..Observed::default()
+        )]);
+        observed.etcd.alarms = alarm.iter().map(|word| (id, (*word).to_owned())).collect();
+        observed
     };
     let said = |observed: &Observed| {
         let found = look(observed, |_| {});
@@ -339,27 +332,23 @@ fn etcds_room_and_disk_are_told_in_figures() {
         said(&filled(10, &["NOSPACE"])),
         "etcd-full: its database holds 10 MiB of 2048 MiB, and takes no writes"
     );
-    let slow = Observed {
-        slow_writes: Some(SlowWrites {
-            slow: 12,
-            all: 300,
-            seconds: 61,
-        }),
-        ..Observed::default()
-    };
+    let mut slow = Observed::default();
+    slow.etcd.slow_writes = Some(SlowWrites {
+        slow: 12,
+        all: 300,
+        seconds: 61,
+    });
     assert!(said(&slow).starts_with("etcd-slow: 12 of 300 writes to its log within 61 s took"));
 }
 
 #[test]
 fn an_endpoint_is_silent_once_it_has_been_for_a_minute() {
     let found = |seconds| {
-        let observed = Observed {
-            endpoint_silence: Some(EndpointSilence {
-                seconds,
-                why: "No route to host".to_owned(),
-            }),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.kube.endpoint_silence = Some(EndpointSilence {
+            seconds,
+            why: "No route to host".to_owned(),
+        });
         look(&observed, |_| {})
     };
     assert_eq!(found(59), []);

@@ -55,7 +55,8 @@ fn planned(cluster: &ControlPlane, stage: Stage, observed: &Observed) -> Vec<Act
 
 /// Every object's version.
 fn versions(cluster: &ControlPlane) -> String {
-    let list = json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects });
+    let list =
+        json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects.wanted });
     let only = "jsonpath={range .items[*]}{.kind} {.metadata.name} {.metadata.resourceVersion}{\"\\n\"}{end}";
     printed(cluster.kubectl(&["get", "-f", "-", "-o", only], &list.to_string()))
 }
@@ -63,11 +64,12 @@ fn versions(cluster: &ControlPlane) -> String {
 #[tokio::test]
 async fn objects() {
     let cluster = ControlPlane::start().await;
-    let objects = &cluster.desired.objects;
+    let objects = &cluster.desired.objects.wanted;
     let digest = objects_digest(objects);
-    let seen = |note| Observed {
-        applied: note,
-        ..Observed::default()
+    let seen = |note| {
+        let mut observed = Observed::default();
+        observed.kube.applied = note;
+        observed
     };
     let wanted = |note| planned(&cluster, Stage::Cluster, &seen(note));
     let all = wanted(None);
@@ -80,7 +82,7 @@ async fn objects() {
             .apply(
                 &cluster.access,
                 some,
-                &cluster.desired.kept_objects,
+                &cluster.desired.objects.kept,
                 Some(Version::default()),
             )
             .await
@@ -92,7 +94,7 @@ async fn objects() {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
@@ -122,7 +124,7 @@ async fn objects() {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
@@ -159,13 +161,11 @@ async fn this_machines_node() {
     client.patch(&path, Patch::Merge, &cordoned).await.unwrap();
 
     let look = async |stage| {
-        let observed = Observed {
-            node: Probe::Seen(node(&cluster).await),
-            peers: Probe::Seen([].into()),
-            bootstrap_ordered: stage != Stage::Cluster,
-            applied: Some(objects_digest(&cluster.desired.objects)),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.kube.node = Probe::Seen(node(&cluster).await);
+        observed.kube.peers = Probe::Seen([].into());
+        observed.orders.bootstrap_ordered = stage != Stage::Cluster;
+        observed.kube.applied = Some(objects_digest(&cluster.desired.objects.wanted));
         planned(&cluster, stage, &observed)
     };
     for (stage, name) in [

@@ -56,9 +56,9 @@ pub(super) const fn write_file() -> Scene {
     Scene {
         // A control plane's kubelet has something to run.
         played: |desired, observed| {
-            let manifest = desired.etcd.as_ref().unwrap().path.clone();
+            let manifest = desired.etcd.start.as_ref().unwrap().path.clone();
             let there = Probe::Unreadable("played".to_owned());
-            observed.files.insert(manifest, there);
+            observed.host.files.insert(manifest, there);
         },
         // kubelet's, which are on the disk.
         lasts: true,
@@ -124,7 +124,7 @@ pub(super) const fn keep_control_planes() -> Scene {
     Scene {
         document: with_virtual_ip,
         played: |_, observed| {
-            observed.peers = Probe::Seen([peer("cp2", 16)].into());
+            observed.kube.peers = Probe::Seen([peer("cp2", 16)].into());
         },
         lasts: true,
         ..scene("KeepControlPlanes", Stage::Endpoint)
@@ -134,7 +134,7 @@ pub(super) const fn keep_control_planes() -> Scene {
 pub(super) const fn set_routes() -> Scene {
     Scene {
         played: |_, observed| {
-            observed.peers = Probe::Seen([peer("w1", 17), peer("w2", 18)].into());
+            observed.kube.peers = Probe::Seen([peer("w1", 17), peer("w2", 18)].into());
         },
         ..scene("SetRoutes", Stage::Routes)
     }
@@ -144,10 +144,10 @@ pub(super) const fn keep_membership() -> Scene {
     Scene {
         prepare: |_| put("/var/lib/etcd/member/wal/0.wal", "log"),
         played: |desired, observed| {
-            observed.members = Probe::Seen(vec![Member {
+            observed.etcd.members = Probe::Seen(vec![Member {
                 id: MemberId(7),
                 name: desired.hostname.clone(),
-                peer_urls: vec![desired.etcd_peer_url.clone()],
+                peer_urls: vec![desired.etcd.peer_url.clone()],
                 learner: false,
                 leader: true,
                 applied: Probe::Seen(9),
@@ -204,7 +204,9 @@ pub(super) const fn finish_etcd_order() -> Scene {
 pub(super) const fn finish_bootstrap() -> Scene {
     Scene {
         prepare: |agent| drop(agent.ledger.order_bootstrap("test").unwrap()),
-        played: |desired, observed| observed.applied = Some(objects_digest(&desired.objects)),
+        played: |desired, observed| {
+            observed.kube.applied = Some(objects_digest(&desired.objects.wanted))
+        },
         lasts: true,
         ..scene("FinishBootstrap", Stage::Cluster)
     }
@@ -225,7 +227,7 @@ pub(super) fn restores(unit: &str) {
 }
 
 fn stopped(_: &Desired, observed: &mut Observed) {
-    observed.api_server = Probe::Absent;
+    observed.kube.api_server = Probe::Absent;
 }
 
 fn put(path: &str, text: &str) {

@@ -48,10 +48,10 @@ impl Node {
         own: IpAddr,
         health: &Probe<()>,
     ) -> MembersReport {
-        if desired.etcd.is_none() {
+        if desired.etcd.start.is_none() {
             return MembersReport::NOBODY;
         }
-        let own_url = &desired.etcd_peer_url;
+        let own_url = &desired.etcd.peer_url;
         match self.whom() {
             // It will be no member any more in the middle of it.
             EtcdPeers::Own if self.leaving() => {

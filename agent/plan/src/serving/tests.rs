@@ -83,12 +83,11 @@ impl Seen {
     }
 
     fn planned(&self, requests: Vec<ServingRequest>) -> Observed {
-        Observed {
-            serving: Probe::Seen(requests.into()),
-            node: Probe::Seen(self.own.clone()),
-            peers: Probe::Seen(self.peers.clone().into()),
-            ..Observed::default()
-        }
+        let mut observed = Observed::default();
+        observed.kube.serving = Probe::Seen(requests.into());
+        observed.kube.node = Probe::Seen(self.own.clone());
+        observed.kube.peers = Probe::Seen(self.peers.clone().into());
+        observed
     }
 }
 
@@ -336,6 +335,7 @@ fn what_is_right_is_approved_and_the_rest_is_said_once() {
     for action in all {
         if let Action::TellServing { whom, why, .. } = action {
             observed
+                .kube
                 .serving_reported
                 .entry(whom)
                 .or_default()
@@ -369,20 +369,18 @@ fn without_the_nodes_or_on_a_worker_nothing_is_decided() {
     assert_eq!(actions(&full, &seen.desired, NOW).len(), 2);
     let silent = || Probe::Unreadable("silent".to_owned());
     let changes: [fn(&mut Observed); 4] = [
-        |o| o.peers = Probe::Unreadable("silent".to_owned()),
-        |o| o.peers = Probe::Absent,
-        |o| o.node = Probe::Unreadable("silent".to_owned()),
-        |o| o.serving = Probe::Absent,
+        |o| o.kube.peers = Probe::Unreadable("silent".to_owned()),
+        |o| o.kube.peers = Probe::Absent,
+        |o| o.kube.node = Probe::Unreadable("silent".to_owned()),
+        |o| o.kube.serving = Probe::Absent,
     ];
     for change in changes {
         let mut observed = full.clone();
         change(&mut observed);
         assert_eq!(actions(&observed, &seen.desired, NOW), []);
     }
-    let unread = Observed {
-        serving: silent(),
-        ..full.clone()
-    };
+    let mut unread = full.clone();
+    unread.kube.serving = silent();
     assert_eq!(actions(&unread, &seen.desired, NOW), []);
     let mut worker = desired();
     worker.role = machine_config::Role::Worker;

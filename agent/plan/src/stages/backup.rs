@@ -10,25 +10,27 @@ use crate::verdict::Verdict;
 /// What fails is a condition, and no reason for this stage to wait: nothing of the machine depends on it.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
-    let open = observed.etcd_order.seen().is_some_and(|order| !order.done);
-    let (Some(interval), Some(members)) = (look.desired.backup_interval, observed.members.seen())
-    else {
+    let open = observed.orders.etcd.seen().is_some_and(|order| !order.done);
+    let (Some(interval), Some(members)) = (
+        look.desired.etcd.backup_interval,
+        observed.etcd.members.seen(),
+    ) else {
         return Verdict::Settled;
     };
-    let Some(own) = begun(look, members).filter(|_| !open && !observed.going_down) else {
+    let Some(own) = begun(look, members).filter(|_| !open && !observed.orders.going_down) else {
         return Verdict::Settled;
     };
     let now = Now {
         clock: look.now,
-        up: observed.up,
+        up: observed.host.up,
     };
-    let over = match &observed.backups.record {
+    let over = match &observed.etcd.backups.record {
         Probe::Seen(seen) => Some(seen.revision),
         Probe::Absent => Some(0),
         Probe::Unreadable(_) => None,
     };
-    let wish = (interval, look.desired.backup_sends);
-    match due(wish, (members, own.id), &observed.backups, now) {
+    let wish = (interval, look.desired.etcd.backup_sends);
+    match due(wish, (members, own.id), &observed.etcd.backups, now) {
         Some(due) => Verdict::act(vec![Action::BackUpEtcd {
             id: own.id,
             take: due == Due::Take,
@@ -52,15 +54,13 @@ mod tests {
     #[test]
     fn one_is_taken_where_the_config_wants_it_and_nothing_else_is_going_on() {
         let mut desired = desired_at("192.0.2.9", None);
-        let observed = Observed {
-            members: Probe::Seen(members(&["1 own own 90", "2 b b 90"])),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.etcd.members = Probe::Seen(members(&["1 own own 90", "2 b b 90"]));
         let decided = |desired: &_, observed: &Observed| {
             said(&verdict(Stage::Backup, desired, observed, 1_800_000_000).unwrap())
         };
         assert_eq!(decided(&desired, &observed), "Settled");
-        desired.backup_interval = Some(Duration::from_secs(3600));
+        desired.etcd.backup_interval = Some(Duration::from_secs(3600));
         assert_eq!(decided(&desired, &observed), "take a copy of etcd's data");
         let runs = BackupsSeen {
             taking: Runs {
@@ -73,13 +73,13 @@ mod tests {
             ..BackupsSeen::default()
         };
         let changes: [(&str, Change); 4] = [
-            ("it goes down", |o, _| o.going_down = true),
+            ("it goes down", |o, _| o.orders.going_down = true),
             ("nobody answers", |o, _| {
-                o.members = Probe::Unreadable("off".to_owned())
+                o.etcd.members = Probe::Unreadable("off".to_owned())
             }),
-            ("one runs", |o, runs| o.backups = runs),
+            ("one runs", |o, runs| o.etcd.backups = runs),
             ("it is no member", |o, _| {
-                o.members = Probe::Seen(members(&["2 b b 90"]));
+                o.etcd.members = Probe::Seen(members(&["2 b b 90"]));
             }),
         ];
         for (why, change) in changes {

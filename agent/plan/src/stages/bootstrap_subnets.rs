@@ -62,27 +62,28 @@ pub(super) fn controllers_wait(look: &Look<'_>) -> Option<Verdict> {
     let observed = look.observed;
     look.desired.next_pod_cidrs(&[])?;
     look.desired.cni(&[])?;
-    if observed.bootstrap_ordered
-        && observed.node == Probe::Absent
-        && look.within(OWN_NODE_WAIT, observed.bootstrap_since)
+    if observed.orders.bootstrap_ordered
+        && observed.kube.node == Probe::Absent
+        && look.within(OWN_NODE_WAIT, observed.orders.bootstrap_since)
     {
         return Some(Verdict::wait(
             "this machine's node gets its pod subnets first",
         ));
     }
-    let node = observed.node.seen()?;
+    let node = observed.kube.node.seen()?;
     let young = is_young(look, node) && look.desired.leads_by_lease();
     let peers = peers(look, node).filter(|_| young)?;
-    let own = &look.desired.etcd_peer_url;
-    let members = look.observed.members.seen().into_iter().flatten();
+    let own = &look.desired.etcd.peer_url;
+    let members = look.observed.etcd.members.seen().into_iter().flatten();
     let mut others = members.filter(|member| !member.peer_urls.contains(own));
     let is_node = |ip: IpAddr| peers.iter().any(|peer| peer.addresses.contains(&ip));
     let coming = others.find(|member| !member.address().is_some_and(is_node));
     let coming = coming.map(|member| member.shown().to_owned());
     let age = look.since(node.registered);
     let named = look.desired.named_control_planes().iter();
-    let mut named = named
-        .filter(|ip| age < NAMED_PEER_WAIT && !is_node(**ip) && !observed.addresses.contains(ip));
+    let mut named = named.filter(|ip| {
+        age < NAMED_PEER_WAIT && !is_node(**ip) && !observed.host.addresses.contains(ip)
+    });
     let named = named.next().map(IpAddr::to_string);
     let without = peers.iter().find(|peer| peer.pod_cidrs.is_empty());
     let who = coming.or(named).or(without.map(|peer| peer.name.clone()));
@@ -100,12 +101,13 @@ pub(super) fn controllers_wait(look: &Look<'_>) -> Option<Verdict> {
 /// The other nodes, where this machine is to see to their subnets.
 fn peers<'a>(look: &Look<'a>, node: &NodeSeen) -> Option<&'a [PeerSeen]> {
     let (observed, desired) = (look.observed, look.desired);
-    let founds = observed.bootstrap_ordered || (observed.bootstrap_done && is_young(look, node));
+    let founds = observed.orders.bootstrap_ordered
+        || (observed.orders.bootstrap_done && is_young(look, node));
     let manager = desired.controllers.iter().any(|file| {
-        let seen = observed.files.get(&file.path);
+        let seen = observed.host.files.get(&file.path);
         seen.is_some_and(|seen| *seen != Probe::Absent)
     });
-    let peers = observed.peers.seen().filter(|_| founds && !manager)?;
+    let peers = observed.kube.peers.seen().filter(|_| founds && !manager)?;
     desired.cni(&[]).map(|_| &**peers)
 }
 
@@ -113,7 +115,7 @@ fn peers<'a>(look: &Look<'a>, node: &NodeSeen) -> Option<&'a [PeerSeen]> {
 /// manager.
 fn first(look: &Look<'_>, peers: &[PeerSeen]) -> bool {
     let voters = |members: &Vec<Member>| members.iter().filter(|m| !m.learner).count();
-    let members = look.observed.members.seen();
+    let members = look.observed.etcd.members.seen();
     peers.iter().all(|peer| peer.pod_cidrs.is_empty())
         && (peers.is_empty() || members.is_some_and(|all| voters(all) == 1))
 }

@@ -21,7 +21,12 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 /// boot, and so does it to its former names.
 fn with_former_names(look: &Look<'_>, leaf: &Leaf) -> Leaf {
     let mut leaf = leaf.clone();
-    let seen = look.observed.leaves.get(leaf.name).and_then(Probe::seen);
+    let seen = look
+        .observed
+        .host
+        .leaves
+        .get(leaf.name)
+        .and_then(Probe::seen);
     if let Some(seen) = seen.filter(|seen| leaf.name == API_SERVER && seen.authority_matches) {
         leaf.request.dns.extend(seen.facts.dns.iter().cloned());
         leaf.request.ips.extend(&seen.facts.ips);
@@ -30,7 +35,7 @@ fn with_former_names(look: &Look<'_>, leaf: &Leaf) -> Leaf {
 }
 
 fn unfit(look: &Look<'_>, leaf: &Leaf) -> Option<String> {
-    match look.observed.leaves.get(leaf.name) {
+    match look.observed.host.leaves.get(leaf.name) {
         Some(Probe::Seen(seen)) if !seen.key_matches => Some("its key is another one's".to_owned()),
         Some(Probe::Seen(seen)) if !seen.authority_matches => {
             Some("another authority signed it".to_owned())
@@ -79,7 +84,7 @@ mod tests {
         };
         let mut observed = Observed::default();
         let name = leaf.name.into();
-        observed.leaves.insert(name, Probe::Seen(seen));
+        observed.host.leaves.insert(name, Probe::Seen(seen));
         let look = Look {
             desired: &desired,
             observed: &observed,

@@ -20,7 +20,7 @@ pub(super) fn api(look: &Look<'_>) -> Verdict {
     if look.desired.role != Role::ControlPlane {
         return Verdict::Settled;
     }
-    match &look.observed.api_server {
+    match &look.observed.kube.api_server {
         Probe::Seen(()) => Verdict::Settled,
         Probe::Absent => Verdict::wait("the local API server does not listen yet"),
         Probe::Unreadable(why) => {
@@ -37,18 +37,18 @@ pub(super) fn objects(look: &Look<'_>) -> Verdict {
     }
     let mut actions = Vec::new();
     // The API server answers, so the cluster that was ordered exists.
-    if look.observed.bootstrap_ordered {
+    if look.observed.orders.bootstrap_ordered {
         actions.push(Action::FinishBootstrap);
     }
     // Before the objects: one that is refused holds nobody's workloads up.
     let waits = admission(look, &mut actions);
-    let digest = objects_digest(&look.desired.objects);
-    if look.observed.applied.as_ref() != Some(&digest) {
+    let digest = objects_digest(&look.desired.objects.wanted);
+    if look.observed.kube.applied.as_ref() != Some(&digest) {
         actions.push(Action::ApplyObjects {
-            objects: look.desired.objects.clone(),
-            kept: look.desired.kept_objects.clone(),
-            unwanted: look.desired.unwanted_objects.clone(),
-            left_out: look.desired.left_out.clone(),
+            objects: look.desired.objects.wanted.clone(),
+            kept: look.desired.objects.kept.clone(),
+            unwanted: look.desired.objects.unwanted.clone(),
+            left_out: look.desired.objects.left_out.clone(),
             digest,
         });
     }
@@ -60,7 +60,7 @@ pub(super) fn objects(look: &Look<'_>) -> Verdict {
 
 /// A new node takes workloads once its pods can resolve names. Why it does not yet.
 fn admission(look: &Look<'_>, actions: &mut Vec<Action>) -> Option<String> {
-    let node = look.observed.node.seen()?;
+    let node = look.observed.kube.node.seen()?;
     let mut taints = node.taints.iter();
     taints.find(|(key, ..)| key == DNS_NOT_READY)?;
     if look.within(DNS_WAIT, node.registered) {
@@ -84,10 +84,10 @@ fn admission(look: &Look<'_>, actions: &mut Vec<Action>) -> Option<String> {
 /// Of a machine without an API server: the cluster that was ordered is etcd's, and exists once its first
 /// member serves.
 fn begun(look: &Look<'_>) -> Verdict {
-    if !look.observed.bootstrap_ordered {
+    if !look.observed.orders.bootstrap_ordered {
         return Verdict::Settled;
     }
-    let members = look.observed.members.seen();
+    let members = look.observed.etcd.members.seen();
     let own = members.and_then(|members| etcd_address::own(look, members));
     match own.is_some_and(Member::answers) {
         true => Verdict::act(vec![Action::FinishBootstrap]),

@@ -44,15 +44,15 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 /// API server is ready, or both would hold the address for a moment. And who joins knows the members
 /// before there is an API server to ask: its kubelet reaches the cluster through theirs.
 fn control_planes(look: &Look<'_>) -> Option<Vec<IpAddr>> {
-    let members = look.observed.members.seen();
-    let (peers, known) = match &look.observed.peers {
+    let members = look.observed.etcd.members.seen();
+    let (peers, known) = match &look.observed.kube.peers {
         Probe::Seen(peers) => (&**peers, &[][..]),
         _ if members.is_some() && look.desired.role == Role::ControlPlane => {
             (&[][..], look.desired.control_planes.as_slice())
         }
         _ => return None,
     };
-    let own = *look.observed.node_ip.seen()?;
+    let own = *look.observed.host.node_ip.seen()?;
     let here = (look.desired.role == Role::ControlPlane).then_some(own);
     let address = |peer: &PeerSeen| {
         let same = |ip: &&IpAddr| ip.is_ipv4() == own.is_ipv4();
@@ -69,7 +69,7 @@ fn control_planes(look: &Look<'_>) -> Option<Vec<IpAddr>> {
 /// A document before this one may have had a virtual IP.
 fn stopped(look: &Look<'_>) -> Verdict {
     // A machine whose address is away for a moment has not changed its mind.
-    if look.observed.node_ip.seen().is_none() {
+    if look.observed.host.node_ip.seen().is_none() {
         return Verdict::wait("this machine has no address yet");
     }
     let mut actions = removals(look, "/etc/keepalived/");

@@ -21,11 +21,11 @@ use crate::observed::Probe;
 use crate::verdict::Verdict;
 
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
-    let Some(manifest) = &look.desired.etcd else {
+    let Some(manifest) = &look.desired.etcd.start else {
         return external_etcd(look);
     };
     let observed = look.observed;
-    match &observed.etcd_order {
+    match &observed.orders.etcd {
         Probe::Seen(order) => {
             if let Some(verdict) = etcd_order::plan(look, order) {
                 return verdict;
@@ -36,20 +36,20 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
             return Verdict::wait(format!("cannot read what was ordered about etcd: {why}"));
         }
     }
-    let joined = match &observed.membership {
+    let joined = match &observed.etcd.membership {
         Probe::Seen(joined) => Some(joined),
         Probe::Absent => None,
         Probe::Unreadable(why) => {
             return Verdict::wait(format!("cannot read how this machine joined etcd: {why}"));
         }
     };
-    match (&observed.etcd_data, joined) {
+    match (&observed.etcd.data, joined) {
         (Probe::Unreadable(why), _) => {
             Verdict::wait(format!("cannot tell whether etcd has data: {why}"))
         }
         (Probe::Seen(()), joined) => member(look, joined, manifest),
         (Probe::Absent, Some(joined)) => starting(look, joined, manifest),
-        (Probe::Absent, None) if observed.bootstrap_ordered => bootstrap(look, manifest),
+        (Probe::Absent, None) if observed.orders.bootstrap_ordered => bootstrap(look, manifest),
         // An order to bootstrap may have been called off when etcd was about to begin.
         (Probe::Absent, None) if runs(look, manifest) => Verdict::act(stop(look)),
         (Probe::Absent, None) => joining(look),
@@ -59,14 +59,14 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 /// No data, and no place in a cluster that this machine remembers.
 fn joining(look: &Look<'_>) -> Verdict {
     let (observed, desired) = (look.observed, look.desired);
-    let members = match &observed.members {
+    let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
         _ if desired.role == Role::Etcd => return alone(look),
         Probe::Unreadable(why) => {
             return Verdict::wait(format!("no member of etcd's cluster answers: {why}"));
         }
         // Never again by itself: what is lost may live on elsewhere.
-        Probe::Absent if observed.bootstrap_done => {
+        Probe::Absent if observed.orders.bootstrap_done => {
             return Verdict::blocked(
                 "this machine was a member and its etcd data is gone; it will not start a second \
                  cluster, and no other member is known at the cluster's endpoint",
@@ -77,7 +77,7 @@ fn joining(look: &Look<'_>) -> Verdict {
             return etcd_apart::no_members(look);
         }
     };
-    let here = |member: &&Member| member.peer_urls.contains(&desired.etcd_peer_url);
+    let here = |member: &&Member| member.peer_urls.contains(&desired.etcd.peer_url);
     if let Some(own) = members.iter().find(here) {
         return match own.name.as_str() {
             // Added, and nothing is remembered of it: cut short, or a disk was lost after etcd had begun
@@ -88,7 +88,7 @@ fn joining(look: &Look<'_>) -> Verdict {
             name => Verdict::blocked(
                 format!(
                     "this machine's address {} is that of member {name}",
-                    desired.etcd_peer_url
+                    desired.etcd.peer_url
                 ),
                 format!("if {name} is gone: machinectl etcd remove {}", own.id),
             ),
@@ -131,7 +131,7 @@ fn joining(look: &Look<'_>) -> Verdict {
 fn join(look: &Look<'_>) -> Verdict {
     Verdict::act(vec![Action::JoinEtcd {
         name: look.desired.hostname.clone(),
-        peer_url: look.desired.etcd_peer_url.clone(),
+        peer_url: look.desired.etcd.peer_url.clone(),
     }])
 }
 
@@ -159,24 +159,24 @@ fn stale(members: &[Member], own: &Member, why: &str) -> Verdict {
 /// Added and remembered; etcd has not begun yet.
 fn starting(look: &Look<'_>, joined: &Membership, manifest: &RenderedFile) -> Verdict {
     let observed = look.observed;
-    match &observed.members {
+    match &observed.etcd.members {
         Probe::Seen(members) => match find(members, joined.id) {
             // Taken out meanwhile. What is remembered is replaced by what comes next.
             None => joining(look),
             // It had begun: the data that went with its identity is gone.
             Some(own) if !own.name.is_empty() => stale(members, own, "its data is gone"),
             // Cut short, or its disk was lost after etcd had begun and before the others heard its name.
-            Some(own) if joined.boot.as_ref() != Some(&observed.boot) => {
+            Some(own) if joined.boot.as_ref() != Some(&observed.host.boot) => {
                 stale(members, own, "it was added in another boot")
             }
             // Added where it is no more; etcd would not begin as that one.
-            Some(own) if !own.peer_urls.contains(&look.desired.etcd_peer_url) => {
+            Some(own) if !own.peer_urls.contains(&look.desired.etcd.peer_url) => {
                 stale(members, own, "this machine has another address by now")
             }
             Some(own) if !joined.fits(members) => {
                 let name = &look.desired.hostname;
                 let membership =
-                    Membership::of(members, own.id, name, false).added_in(&observed.boot);
+                    Membership::of(members, own.id, name, false).added_in(&observed.host.boot);
                 Verdict::act(vec![Action::KeepMembership { membership }])
             }
             Some(_) => match start(look, manifest) {
@@ -194,7 +194,7 @@ fn starting(look: &Look<'_>, joined: &Membership, manifest: &RenderedFile) -> Ve
 /// A member that has begun: a learner until it was seen with a vote.
 fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile) -> Verdict {
     let (observed, desired) = (look.observed, look.desired);
-    let members = observed.members.seen();
+    let members = observed.etcd.members.seen();
     let own = members.and_then(|all| begun(look, all).or_else(|| added_again(look, joined?, all)));
     if let Some(left_behind) = left_behind(look, joined, members.map(Vec::as_slice), own) {
         return left_behind;
@@ -231,7 +231,7 @@ fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile)
     }
     if restarts {
         // A machine whose address is away for a moment has not changed its mind.
-        if lacks_address(&desired.etcd_peer_url) {
+        if lacks_address(&desired.etcd.peer_url) {
             return Verdict::wait("this machine has no address yet: etcd goes on with its last");
         }
         if members.is_none() && maintenance_lock::quorum_just_lost(look) {
@@ -279,7 +279,7 @@ fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile)
         (None, ..) => Verdict::Settled,
         (Some(_), Some(members), Some(own)) => promotion(members, own)
             .unwrap_or_else(|| Verdict::wait("etcd catches up with the other members")),
-        (Some(_), None, _) | (Some(_), Some(_), None) => match &observed.members {
+        (Some(_), None, _) | (Some(_), Some(_), None) => match &observed.etcd.members {
             Probe::Unreadable(why) => {
                 Verdict::wait(format!("no member of etcd's cluster answers: {why}"))
             }
@@ -313,7 +313,7 @@ fn added_again<'a>(
 ) -> Option<&'a Member> {
     let desired = look.desired;
     let ours =
-        |m: &&Member| m.peer_urls.contains(&desired.etcd_peer_url) && m.name == desired.hostname;
+        |m: &&Member| m.peer_urls.contains(&desired.etcd.peer_url) && m.name == desired.hostname;
     let lost = !joined.voter && find(members, joined.id).is_none();
     members.iter().find(ours).filter(|_| lost)
 }
@@ -340,7 +340,7 @@ fn left_behind(
         return Some(Verdict::blocked(why, next));
     };
     // Who is where this machine was before says nothing.
-    let here = |m: &Member| m.peer_urls.contains(&look.desired.etcd_peer_url);
+    let here = |m: &Member| m.peer_urls.contains(&look.desired.etcd.peer_url);
     let mut others = members.iter().filter(|m| m.id != own.id || here(m));
     let other = others.find(|m| m.is_superseded())?;
     let why = format!(
@@ -355,7 +355,7 @@ fn left_behind(
 /// agents may be away, and who leads.
 pub(super) fn others(look: &Look<'_>) -> Verdict {
     let (desired, observed) = (look.desired, look.observed);
-    let members = match &observed.members {
+    let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
         // A control plane's API server says so too, once it is there; elsewhere nothing else would.
         Probe::Unreadable(why) if desired.role == Role::Etcd => {
@@ -364,11 +364,11 @@ pub(super) fn others(look: &Look<'_>) -> Verdict {
         // Of this machine's own member the stage before has judged.
         _ => return Verdict::Settled,
     };
-    if let Some((id, alarm)) = observed.alarms_left.first().cloned() {
+    if let Some((id, alarm)) = observed.etcd.alarms_left.first().cloned() {
         let why = "it is no member any more";
         return Verdict::act(vec![Action::DisarmAlarm { id, alarm, why }]);
     }
-    let here = |m: &Member| m.peer_urls.contains(&desired.etcd_peer_url);
+    let here = |m: &Member| m.peer_urls.contains(&desired.etcd.peer_url);
     let learners = members.iter().filter(|m| m.learner && !here(m));
     match learners.into_iter().next() {
         None => leadership::plan(look, members),

@@ -8,10 +8,10 @@ use crate::verdict::Verdict;
 
 /// This machine's member in the list.
 pub(super) fn own<'a>(look: &Look<'_>, members: &'a [Member]) -> Option<&'a Member> {
-    match look.observed.membership.seen() {
+    match look.observed.etcd.membership.seen() {
         Some(joined) => find(members, joined.id),
         None => {
-            let url = &look.desired.etcd_peer_url;
+            let url = &look.desired.etcd.peer_url;
             members.iter().find(|m| m.peer_urls.contains(url))
         }
     }
@@ -20,7 +20,7 @@ pub(super) fn own<'a>(look: &Look<'_>, members: &'a [Member]) -> Option<&'a Memb
 /// The same, of a machine whose member has begun. Where the first one's address changes before it knows
 /// its number, it is found by its name: only its own member was asked.
 pub(super) fn begun<'a>(look: &Look<'_>, members: &'a [Member]) -> Option<&'a Member> {
-    let first = look.observed.membership.seen().is_none();
+    let first = look.observed.etcd.membership.seen().is_none();
     let name = &look.desired.hostname;
     let named = || members.iter().find(|m| first && m.name == *name);
     own(look, members).or_else(named)
@@ -34,21 +34,21 @@ pub(super) fn lacks_address(peer_url: &str) -> bool {
 /// Whether the others look for this machine's member where it does not listen: the list has the new
 /// address already, or an old one that the machine has no more.
 pub(super) fn listed_elsewhere(look: &Look<'_>, own: &Member) -> bool {
-    let told = own.peer_urls.contains(&look.desired.etcd_peer_url);
-    let there = |ip| look.observed.addresses.contains(&ip);
-    look.observed.member_at_old_address && (told || !own.address().is_some_and(there))
+    let told = own.peer_urls.contains(&look.desired.etcd.peer_url);
+    let there = |ip| look.observed.host.addresses.contains(&ip);
+    look.observed.etcd.member_at_old_address && (told || !own.address().is_some_and(there))
 }
 
 /// Whether its member answers at its address of now. To be listed there is all it needs, whatever else
 /// is new, and takes it from nobody: others that could not do without it find it by that.
 pub(super) fn there(look: &Look<'_>, own: &Member) -> bool {
-    !look.observed.member_at_old_address && own.answers()
+    !look.observed.etcd.member_at_old_address && own.answers()
 }
 
 /// The cluster looks for this machine's member where it is no more, or soon will be: it is told before
 /// the manifest is changed, so that a power cut in between leaves only that to be done.
 pub(super) fn moved(look: &Look<'_>, members: &[Member], own: &Member) -> Option<Verdict> {
-    let (url, name) = (&look.desired.etcd_peer_url, &look.desired.hostname);
+    let (url, name) = (&look.desired.etcd.peer_url, &look.desired.hostname);
     if own.peer_urls.contains(url) || lacks_address(url) {
         return None;
     }

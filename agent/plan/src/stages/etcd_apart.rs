@@ -13,19 +13,20 @@ use crate::verdict::Verdict;
 pub(super) fn external_etcd(look: &Look<'_>) -> Verdict {
     let (desired, observed) = (look.desired, look.observed);
     let there = |file: &RenderedFile| {
-        let seen = observed.files.get(&file.path);
+        let seen = observed.host.files.get(&file.path);
         matches!(seen, Some(Probe::Seen(_) | Probe::Unreadable(_)))
     };
     // The manifest is gone with each boot; who was in the cluster is remembered.
     let begun = desired.api_server.iter().any(there) || !desired.control_planes.is_empty();
-    let no_member = !desired.etcd_machines.is_empty() && observed.etcd_listens != Probe::Seen(());
-    if !desired.etcd_elsewhere || begun || observed.bootstrap_done {
+    let no_member = !desired.etcd.machines.is_empty() && observed.etcd.listens != Probe::Seen(());
+    if !desired.etcd.elsewhere || begun || observed.orders.bootstrap_done {
         return Verdict::Settled;
     }
     // It would end again and again, and be started after longer and longer pauses.
-    if observed.bootstrap_ordered && no_member {
+    if observed.orders.bootstrap_ordered && no_member {
         let at: Vec<_> = desired
-            .etcd_machines
+            .etcd
+            .machines
             .iter()
             .map(IpAddr::to_string)
             .collect();
@@ -34,7 +35,7 @@ pub(super) fn external_etcd(look: &Look<'_>) -> Verdict {
             at.join(", ")
         ));
     }
-    if observed.bootstrap_ordered || observed.endpoint.seen().is_some() {
+    if observed.orders.bootstrap_ordered || observed.kube.endpoint.seen().is_some() {
         return Verdict::Settled;
     }
     no_members(look)
@@ -54,11 +55,11 @@ pub(super) fn no_members(look: &Look<'_>) -> Verdict {
 
 /// A machine of role `etcd` is told where others are: none of them may have begun yet.
 pub(super) fn alone(look: &Look<'_>) -> Verdict {
-    let why = match &look.observed.members {
+    let why = match &look.observed.etcd.members {
         Probe::Unreadable(why) => format!(": {why}"),
         _ => String::new(),
     };
-    match look.observed.bootstrap_done {
+    match look.observed.orders.bootstrap_done {
         // Never again by itself: what is lost may live on elsewhere.
         true => Verdict::blocked(
             format!(

@@ -15,10 +15,11 @@ pub(super) const OLD: Duration = Duration::from_secs(600);
 /// was told to begin in this machine's place has, by now.
 pub(super) fn bootstrap(look: &Look<'_>, manifest: &RenderedFile) -> Verdict {
     let (observed, name) = (look.observed, &look.desired.hostname);
-    let Some(other) = &observed.begun_elsewhere else {
-        let old = observed.bootstrap_earlier && look.since(observed.bootstrap_since) >= OLD;
+    let Some(other) = &observed.etcd.begun_elsewhere else {
+        let old =
+            observed.orders.bootstrap_earlier && look.since(observed.orders.bootstrap_since) >= OLD;
         // The power may have come back everywhere, and their etcd needs its time too.
-        if old && observed.up < LISTENS {
+        if old && observed.host.up < LISTENS {
             return Verdict::blocked(
                 format!(
                     "this machine was told to bootstrap long ago, and has just started: it waits {} s for \

@@ -37,11 +37,11 @@ fn recover(look: &Look<'_>, order: &EtcdOrder, source: &Source) -> Verdict {
     let finish = || Action::FinishEtcdOrder {
         order: order.id.clone(),
     };
-    if look.observed.restored == Restored::InPlace {
+    if look.observed.orders.restored == Restored::InPlace {
         return Verdict::act(vec![finish()]);
     }
-    let earlier = order.boot != look.observed.boot;
-    if !order.force && earlier && look.observed.up < LISTENS {
+    let earlier = order.boot != look.observed.host.boot;
+    if !order.force && earlier && look.observed.host.up < LISTENS {
         return Verdict::blocked(
             format!(
                 "this machine has started since it was told to recover etcd: it waits {} s for members that \
@@ -58,12 +58,12 @@ fn recover(look: &Look<'_>, order: &EtcdOrder, source: &Source) -> Verdict {
     if let Some(waits) = stopped(look) {
         return waits;
     }
-    match look.observed.restored {
+    match look.observed.orders.restored {
         Restored::Nothing => Verdict::act(vec![Action::RestoreEtcd {
             order: order.id.clone(),
             from: source.clone(),
             name: look.desired.hostname.clone(),
-            peer_url: look.desired.etcd_peer_url.clone(),
+            peer_url: look.desired.etcd.peer_url.clone(),
         }]),
         Restored::Whole | Restored::InPlace => Verdict::act(vec![
             Action::PlaceEtcd {
@@ -77,8 +77,12 @@ fn recover(look: &Look<'_>, order: &EtcdOrder, source: &Source) -> Verdict {
 /// Out of the list first, while the others can say whether they outlive it.
 fn leave(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
     let (observed, desired) = (look.observed, look.desired);
-    let (data, kept, gone) = (&observed.etcd_data, &observed.membership, Probe::Absent);
-    let members = match &observed.members {
+    let (data, kept, gone) = (
+        &observed.etcd.data,
+        &observed.etcd.membership,
+        Probe::Absent,
+    );
+    let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
         // After a reboot this machine's own vote may be the one that the others lack to let it go.
         Probe::Unreadable(_) if etcd_start::is_down(look) => return etcd_start::go_on(look),
@@ -89,7 +93,9 @@ fn leave(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
         }
         // Its data was set aside, and who it was with it; and a new cluster is to begin here, of which
         // nobody knows yet. What is left is to say that it is done.
-        Probe::Absent if observed.bootstrap_ordered && (data, kept) == (&gone, &Probe::Absent) => {
+        Probe::Absent
+            if observed.orders.bootstrap_ordered && (data, kept) == (&gone, &Probe::Absent) =>
+        {
             return put_aside(look, order);
         }
         Probe::Absent => return Verdict::wait("leaves etcd when a member with a vote is known"),
@@ -126,7 +132,7 @@ fn leave(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
 /// Who has no data any more is away already, and another may need it out of the list to be done with its
 /// own turn.
 fn under_lock(look: &Look<'_>, order: &EtcdOrder) -> Result<Vec<Action>, Verdict> {
-    match look.observed.etcd_data {
+    match look.observed.etcd.data {
         Probe::Absent => Ok(Vec::new()),
         _ => maintenance_lock::before(
             look,
@@ -143,7 +149,8 @@ fn put_aside(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
     }
     let order = order.id.clone();
     // The cluster that was ordered here had begun: without its data the order would begin another.
-    let begun = look.observed.bootstrap_ordered && look.observed.etcd_data == Probe::Seen(());
+    let begun =
+        look.observed.orders.bootstrap_ordered && look.observed.etcd.data == Probe::Seen(());
     let mut actions = vec![Action::FinishBootstrap; usize::from(begun)];
     actions.push(Action::SetEtcdAside {
         order: order.clone(),
@@ -161,14 +168,14 @@ fn stopped(look: &Look<'_>) -> Option<Verdict> {
     if !clients.is_empty() {
         return Some(Verdict::act(clients));
     }
-    if observed.api_server != Probe::Absent {
+    if observed.kube.api_server != Probe::Absent {
         return Some(Verdict::wait("waits until the API server here has stopped"));
     }
     let etcd = etcd_start::stop(look);
     if !etcd.is_empty() {
         return Some(Verdict::act(etcd));
     }
-    match &observed.etcd_runs {
+    match &observed.orders.etcd_runs {
         Probe::Absent => None,
         Probe::Seen(()) => Some(Verdict::wait("waits until etcd here has stopped")),
         Probe::Unreadable(why) => Some(Verdict::wait(format!(

@@ -23,16 +23,16 @@ pub(super) fn start(look: &Look<'_>, file: &RenderedFile) -> Verdict {
 
 /// Starts a member that has begun.
 pub(super) fn go_on(look: &Look<'_>) -> Verdict {
-    let told = look.desired.etcd_begun.last();
+    let told = look.desired.etcd.begun.last();
     told.map_or(Verdict::Settled, |file| start(look, file))
 }
 
 /// Whether something here starts this machine's member, or has.
 pub(super) fn runs(look: &Look<'_>, manifest: &RenderedFile) -> bool {
-    match look.desired.etcd_unit {
+    match look.desired.etcd.is_unit {
         true => units::runs(look, ETCD),
         false => {
-            let seen = look.observed.files.get(&manifest.path);
+            let seen = look.observed.host.files.get(&manifest.path);
             matches!(seen, Some(Probe::Seen(_)))
         }
     }
@@ -51,17 +51,17 @@ pub(super) fn right<'a>(
     look: &'a Look<'_>,
     manifest: &'a RenderedFile,
 ) -> Option<&'a RenderedFile> {
-    let mut right = look.desired.etcd_begun.iter().chain([manifest]);
+    let mut right = look.desired.etcd.begun.iter().chain([manifest]);
     right.find(|file| applied(look, file))
 }
 
 /// Whether this machine's member runs as it was told before, and the others cannot do without it for now.
 pub(super) fn waits_to_restart(look: &Look<'_>) -> bool {
-    let Some(manifest) = &look.desired.etcd else {
+    let Some(manifest) = &look.desired.etcd.start else {
         return false;
     };
     let restarts = runs(look, manifest) && right(look, manifest).is_none();
-    let members = look.observed.members.seen();
+    let members = look.observed.etcd.members.seen();
     let own = members.and_then(|all| Some((all, begun(look, all)?)));
     restarts
         && own.is_some_and(|(all, own)| {
@@ -90,24 +90,24 @@ pub(super) fn not_restarted<'a>(
 /// Whether it has data, and nothing that starts it as this machine is now.
 pub(super) fn is_down(look: &Look<'_>) -> bool {
     let (observed, desired) = (look.observed, look.desired);
-    let mut files = desired.etcd_begun.iter().chain(&desired.etcd);
+    let mut files = desired.etcd.begun.iter().chain(&desired.etcd.start);
     let serves = files.any(|file| runs(look, file) && applied(look, file));
-    observed.etcd_data == Probe::Seen(()) && desired.etcd.is_some() && !serves
+    observed.etcd.data == Probe::Seen(()) && desired.etcd.start.is_some() && !serves
 }
 
 /// Whether it has data, and nothing has started it since the machine did.
 pub(super) fn is_off(look: &Look<'_>) -> bool {
-    let file = look.desired.etcd.as_ref();
+    let file = look.desired.etcd.start.as_ref();
     let off = file.is_some_and(|file| !runs(look, file));
-    off && look.observed.etcd_data == Probe::Seen(())
+    off && look.observed.etcd.data == Probe::Seen(())
 }
 
 /// What has to be done until nothing starts it; nothing where that is so.
 pub(super) fn stop(look: &Look<'_>) -> Vec<Action> {
-    let mut actions = pods::removals(look, &look.desired.etcd);
+    let mut actions = pods::removals(look, &look.desired.etcd.start);
     // One that waits to be started again has nothing locked: that it was told to stop is what counts. Its
     // arguments go after that, and without them nobody starts it.
-    if look.desired.etcd_unit && (units::runs(look, ETCD) || !actions.is_empty()) {
+    if look.desired.etcd.is_unit && (units::runs(look, ETCD) || !actions.is_empty()) {
         let unit = ETCD.to_owned();
         actions.insert(0, Action::StopUnit { unit });
     }

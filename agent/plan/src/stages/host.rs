@@ -8,7 +8,7 @@ use crate::verdict::Verdict;
 
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let mut actions = Vec::new();
-    if look.observed.hostname != look.desired.hostname {
+    if look.observed.host.hostname != look.desired.hostname {
         actions.push(Action::SetHostname {
             name: look.desired.hostname.clone(),
         });
@@ -28,7 +28,7 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         }
         // What was told is not known then, and the same again at each look would be a loop without a
         // pause.
-        if let Some(Probe::Unreadable(why)) = look.observed.units.get(unit.name) {
+        if let Some(Probe::Unreadable(why)) = look.observed.host.units.get(unit.name) {
             silent = Some(super::units::silent(unit, why));
             continue;
         }
@@ -39,7 +39,7 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
             _ => None,
         });
         let there = |path: &&String| {
-            let seen = look.observed.files.get(*path);
+            let seen = look.observed.host.files.get(*path);
             seen.is_some_and(|seen| seen.seen().is_some())
         };
         let gone = gone.filter(there).filter_map(|path| links::made_by(path));
@@ -63,7 +63,7 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         return Verdict::wait(why);
     }
     // Nothing above the network can be right without the node's address.
-    match look.observed.node_ip {
+    match look.observed.host.node_ip {
         Probe::Seen(_) => Verdict::act(actions),
         _ if !actions.is_empty() => Verdict::act(actions),
         _ => Verdict::blocked(

@@ -15,10 +15,10 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let restarts = |action: &Action| matches!(action, Action::RestartUnit { .. });
     match started(look) {
         Verdict::Act { mut actions }
-            if look.observed.kubelet_gives_anew && actions.iter().any(restarts) =>
+            if look.observed.kube.kubelet_gives_anew && actions.iter().any(restarts) =>
         {
             let unit = look.desired.kubelet.as_ref();
-            let seen = unit.and_then(|unit| look.observed.units.get(unit.name)?.seen());
+            let seen = unit.and_then(|unit| look.observed.host.units.get(unit.name)?.seen());
             if seen.is_some_and(|seen| seen.active_state == "active") {
                 let name = look.desired.hostname.clone();
                 actions.insert(0, Action::DrainNode { name });
@@ -41,7 +41,7 @@ fn started(look: &Look<'_>) -> Verdict {
             false => Verdict::wait("there is no pod of the control plane to run yet"),
         };
     }
-    let certificate = &look.observed.kubelet_certificate;
+    let certificate = &look.observed.kube.kubelet_certificate;
     let by_token = format!("{} by token", unit.inputs);
     let inputs = match certificate {
         Probe::Seen(()) => &unit.inputs,
@@ -52,7 +52,7 @@ fn started(look: &Look<'_>) -> Verdict {
             Probe::Seen(()) => {}
             // Without a certificate and without anybody to ask for one, kubelet ends and is
             // started again for as long as that lasts, which helps nobody.
-            _ if look.observed.endpoint.seen().is_none() => {
+            _ if look.observed.kube.endpoint.seen().is_none() => {
                 return Verdict::wait("no API server of this cluster answers at its endpoint yet");
             }
             Probe::Absent => {
@@ -70,9 +70,14 @@ fn started(look: &Look<'_>) -> Verdict {
 /// Whether anything of this control plane was begun: a manifest is there, or what etcd's unit is told.
 /// etcd is the first.
 fn has_pods(look: &Look<'_>) -> bool {
-    let begun = look.desired.etcd.iter().chain(&look.desired.api_server);
+    let begun = look
+        .desired
+        .etcd
+        .start
+        .iter()
+        .chain(&look.desired.api_server);
     begun.into_iter().any(|file| {
-        let seen = look.observed.files.get(&file.path);
+        let seen = look.observed.host.files.get(&file.path);
         seen.is_some_and(|seen| *seen != Probe::Absent)
     })
 }
@@ -91,21 +96,27 @@ fn joins(look: &Look<'_>) -> bool {
             }
         )
     };
-    let free = match &look.observed.node {
+    let free = match &look.observed.kube.node {
         Probe::Absent => true,
         Probe::Seen(node) => {
             let known = &node.known_by.addresses;
-            known.is_empty() || look.observed.addresses.iter().any(|ip| known.contains(ip))
+            known.is_empty()
+                || look
+                    .observed
+                    .host
+                    .addresses
+                    .iter()
+                    .any(|ip| known.contains(ip))
         }
         Probe::Unreadable(_) => false,
     };
-    let own = look.observed.node_ip.seen();
+    let own = look.observed.host.node_ip.seen();
     let known = look.desired.control_planes.iter().any(|ip| Some(ip) != own);
     let leads = look.desired.load_balancer.as_ref();
     let leads = match leads {
         Some(unit) => known && applied(look, unit),
         None => !look.desired.kubelet_keeps_to_its_own(),
     };
-    let stacked = look.desired.etcd.is_some() && look.observed.members.seen().is_some();
+    let stacked = look.desired.etcd.start.is_some() && look.observed.etcd.members.seen().is_some();
     stacked && leads && free && !person(etcd::plan(look))
 }

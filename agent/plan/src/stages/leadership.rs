@@ -16,10 +16,12 @@ pub(super) fn plan(look: &Look<'_>, members: &[Member]) -> Verdict {
     let (desired, observed) = (look.desired, look.observed);
     let own = members
         .iter()
-        .find(|m| m.leader && m.peer_urls.contains(&desired.etcd_peer_url));
-    let address = observed.may_lead_where_the_virtual_ip_is() && !observed.keeps_leadership;
+        .find(|m| m.leader && m.peer_urls.contains(&desired.etcd.peer_url));
+    let address = observed.may_lead_where_the_virtual_ip_is() && !observed.etcd.keeps_leadership;
     // Fewer do not outlive a loss, and need each member's disk for each write.
-    let slow = members.len() >= 3 && observed.slow_writes.is_some() && !observed.leads_though_slow;
+    let slow = members.len() >= 3
+        && observed.etcd.slow_writes.is_some()
+        && !observed.etcd.leads_though_slow;
     let why = match (address, slow) {
         (true, _) => "it leads where the virtual IP is",
         (_, true) => "its disk is too slow to lead",
@@ -29,11 +31,11 @@ pub(super) fn plan(look: &Look<'_>, members: &[Member]) -> Verdict {
         return Verdict::Settled;
     };
     let nobody_is_away = matches!(
-        stand(members, own.id, &observed.maintenance_lock),
+        stand(members, own.id, &observed.etcd.maintenance_lock),
         Stand::Free(_)
     );
     let whole = members.iter().all(Member::answers);
-    match whole && nobody_is_away && !observed.going_down {
+    match whole && nobody_is_away && !observed.orders.going_down {
         true => Verdict::act(vec![Action::ForfeitLeadership {
             id: own.id,
             name: own.name.clone(),

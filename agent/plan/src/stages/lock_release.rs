@@ -17,17 +17,17 @@ const MANIFEST_PICKUP: Duration = Duration::from_secs(60);
 /// can count on this machine again.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
-    let (Some((_, own)), Probe::Seen(seen)) = (own(look), &observed.maintenance_lock) else {
+    let (Some((_, own)), Probe::Seen(seen)) = (own(look), &observed.etcd.maintenance_lock) else {
         return Verdict::Settled;
     };
     if seen.maintenance_lock.member != own.id {
         return Verdict::Settled;
     }
     let keeps = |why: &str| Verdict::wait(format!("this machine keeps its turn: {why}"));
-    if observed.going_down {
+    if observed.orders.going_down {
         return keeps("it goes down");
     }
-    if observed.on_trial {
+    if observed.host.on_trial {
         return keeps("it has yet to prove itself with what it was started with");
     }
     // Whom the others lack may need the turn to be back, or to be gone.
@@ -57,7 +57,7 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 /// One that ends again and again runs for moments: its node's silence tells, after 40 s.
 fn kubelet_is_away(look: &Look<'_>) -> bool {
     let unit = look.desired.kubelet.as_ref();
-    let seen = unit.and_then(|unit| look.observed.units.get(unit.name)?.seen());
-    let node = look.observed.node.seen();
+    let seen = unit.and_then(|unit| look.observed.host.units.get(unit.name)?.seen());
+    let node = look.observed.kube.node.seen();
     seen.is_some_and(|seen| seen.active_state != "active") || node.is_some_and(|node| node.silent)
 }

@@ -11,7 +11,7 @@ use crate::verdict::Verdict;
 /// Whether others share etcd, and it answered a moment ago: then it may do so in the next, and say whose turn
 /// it is.
 pub(super) fn quorum_just_lost(look: &Look<'_>) -> bool {
-    look.observed.quorum_recently_lost && look.desired.has_company()
+    look.observed.etcd.quorum_recently_lost && look.desired.has_company()
 }
 
 /// What is to be done right before something that needs this machine's turn. Without it: what is to be
@@ -34,9 +34,9 @@ pub(super) fn before(
             false => Ok(Vec::new()),
         };
     };
-    let over = match stand(members, own.id, &observed.maintenance_lock) {
+    let over = match stand(members, own.id, &observed.etcd.maintenance_lock) {
         Stand::NotNeeded => return Ok(Vec::new()),
-        _ if observed.going_down => {
+        _ if observed.orders.going_down => {
             return Err(Verdict::wait(format!("{waits}: this machine goes down")));
         }
         Stand::Held(maintenance_lock) => {
@@ -58,7 +58,7 @@ pub(super) fn before(
             holder: desired.hostname.clone(),
             member: own.id,
             purpose,
-            boot: observed.boot.clone(),
+            boot: observed.host.boot.clone(),
             since: look.now,
             order: order.map(str::to_owned),
         },
@@ -73,7 +73,7 @@ pub(super) fn before(
 
 /// This machine's member, by the members' list, and the list.
 pub(super) fn own<'a>(look: &Look<'a>) -> Option<(&'a [Member], &'a Member)> {
-    let members = look.observed.members.seen()?;
+    let members = look.observed.etcd.members.seen()?;
     Some((members, begun(look, members)?))
 }
 

@@ -32,14 +32,14 @@ pub(super) fn mark(look: &Look<'_>) -> Verdict {
         actions.push(Action::MarkNode { name, change });
     }
     let left = |key: &&&str| node.taints.iter().any(|(one, ..)| one == **key);
-    for key in desired.node_untainted.iter().filter(left) {
+    for key in desired.node.untainted.iter().filter(left) {
         actions.push(Action::UntaintNode {
             name: name.clone(),
             key: (*key).to_owned(),
         });
     }
     // Only what this machine did itself, once it is not on its way down any more: a person's cordon stays.
-    if node.cordoned_here && !look.observed.going_down {
+    if node.cordoned_here && !look.observed.orders.going_down {
         actions.push(Action::UncordonNode { name });
     }
     Verdict::act(actions)
@@ -62,14 +62,14 @@ fn change(desired: &Desired, node: &NodeSeen) -> NodeChange {
     };
     let mut had = before.annotations;
     had.push(FROM_CONFIG.to_owned());
-    let mut annotations = marks(&desired.node_annotations, &node.annotations, &had);
+    let mut annotations = marks(&desired.node.annotations, &node.annotations, &had);
     // It may not take its role's label away itself.
     if let Some(role @ None) = annotations.get_mut(ASKS_ROLE) {
         *role = Some(NO_ROLE.to_owned());
     }
     // A worker's kubelet registers it with its taints, and no node may change its own later.
     let taints = match desired.role.is_control_plane() {
-        true => desired.node_taints.as_slice(),
+        true => desired.node.taints.as_slice(),
         false => &[],
     };
     let missing = taints.iter().any(|taint| !node.taints.contains(taint));
@@ -80,7 +80,7 @@ fn change(desired: &Desired, node: &NodeSeen) -> NodeChange {
         node.taints.iter().any(|taint| is(taint, had)) && !taints.iter().any(|taint| is(taint, had))
     });
     NodeChange {
-        labels: marks(&desired.node_labels, &node.labels, &before.labels),
+        labels: marks(&desired.node.labels, &node.labels, &before.labels),
         annotations,
         taints: if missing { taints.to_vec() } else { Vec::new() },
         untaint: gone.collect(),
@@ -114,7 +114,7 @@ pub(super) fn network(look: &Look<'_>) -> Verdict {
 /// The built-in network's file of an earlier document: containerd would go on using it, by its name before others.
 /// Whoever brings a network now may have a file of that name, which is theirs.
 fn left_network(look: &Look<'_>) -> Vec<Action> {
-    let Some(node) = look.observed.node.seen() else {
+    let Some(node) = look.observed.kube.node.seen() else {
         return Vec::new();
     };
     let own = look.desired.bridge(&node.pod_cidrs);
@@ -131,7 +131,7 @@ pub(super) fn ready(look: &Look<'_>) -> Verdict {
     match registered(look) {
         // What answers may be of before, and so may the node's word: a kubelet that ends at once with what is new
         // is missed after 40 s only.
-        Ok(node) if node.ready => match look.within(STABLE, look.observed.renewed) {
+        Ok(node) if node.ready => match look.within(STABLE, look.observed.kube.renewed) {
             true => Verdict::wait("what is new has just been started"),
             false => Verdict::Settled,
         },
@@ -147,8 +147,9 @@ pub(super) fn ready(look: &Look<'_>) -> Verdict {
 }
 
 fn registered<'a>(look: &'a Look<'_>) -> Result<&'a NodeSeen, Verdict> {
-    let starting = look.desired.api_server.is_some() && look.observed.api_server.seen().is_none();
-    match &look.observed.node {
+    let starting =
+        look.desired.api_server.is_some() && look.observed.kube.api_server.seen().is_none();
+    match &look.observed.kube.node {
         Probe::Seen(node) => Ok(node),
         Probe::Absent => Err(Verdict::wait("kubelet has not registered the node yet")),
         // One reason, said once: the stage of the API server gives the details.

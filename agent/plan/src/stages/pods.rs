@@ -14,15 +14,15 @@ use crate::verdict::Verdict;
 /// machine's turn. One that certainly is not there cannot be taken from anybody.
 pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
-    if observed.retire == Retire::ApiServer {
+    if observed.orders.retire == Retire::ApiServer {
         return retires(look, &look.desired.api_server);
     }
     let writes = writes(observed, &look.desired.api_server);
     let there = look.desired.api_server.iter().any(|file| {
-        let seen = observed.files.get(&file.path);
+        let seen = observed.host.files.get(&file.path);
         matches!(seen, Some(Probe::Seen(_)))
     });
-    if writes.is_empty() || !there || observed.api_server == Probe::Absent {
+    if writes.is_empty() || !there || observed.kube.api_server == Probe::Absent {
         return Verdict::act(writes);
     }
     let waits = "the API server is not restarted with what is new";
@@ -33,7 +33,7 @@ pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
 }
 
 pub(super) fn controllers(look: &Look<'_>) -> Verdict {
-    if look.observed.retire != Retire::Nothing {
+    if look.observed.orders.retire != Retire::Nothing {
         return retires(look, &look.desired.controllers);
     }
     let manifests = look.desired.controllers.iter();
@@ -51,7 +51,7 @@ pub(super) fn controllers(look: &Look<'_>) -> Verdict {
 fn with_its_certificate(look: &Look<'_>, manifest: &RenderedFile) -> Option<RenderedFile> {
     let name = manifest.path.strip_prefix(MANIFESTS)?;
     let name = name.trim_start_matches("/kube-").replace(".yaml", ".conf");
-    let seen = look.observed.leaves.get(&name)?.seen()?;
+    let seen = look.observed.host.leaves.get(&name)?.seen()?;
     Some(anew(manifest, &seen.facts.serial))
 }
 
@@ -70,7 +70,7 @@ pub(super) fn removals<'a>(
     files: impl IntoIterator<Item = &'a RenderedFile>,
 ) -> Vec<Action> {
     let there = |file: &&RenderedFile| {
-        let seen = look.observed.files.get(&file.path);
+        let seen = look.observed.host.files.get(&file.path);
         !matches!(seen, None | Some(Probe::Absent))
     };
     let remove = |file: &RenderedFile| Action::RemoveFile {

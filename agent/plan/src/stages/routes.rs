@@ -22,7 +22,7 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 /// The rules of a kube-proxy that was turned off: they go with its pod nowhere but here. Seen and not noted, so that
 /// one that came back for a while leaves none either.
 fn cleanup(look: &Look<'_>) -> Option<Action> {
-    let left = !look.desired.has_proxy() && look.observed.proxy_left == ProxyLeft::Rules;
+    let left = !look.desired.has_proxy() && look.observed.kube.proxy_left == ProxyLeft::Rules;
     left.then(|| Action::RestartUnit {
         unit: PROXY_CLEANUP.to_owned(),
         inputs: String::new(),
@@ -31,8 +31,8 @@ fn cleanup(look: &Look<'_>) -> Option<Action> {
 
 fn to_pods(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
-    let (Probe::Seen(have), Probe::Seen(wanted)) = (&observed.routes, wanted(look)) else {
-        return match (&observed.routes, &observed.peers) {
+    let (Probe::Seen(have), Probe::Seen(wanted)) = (&observed.host.routes, wanted(look)) else {
+        return match (&observed.host.routes, &observed.kube.peers) {
             (Probe::Unreadable(why), _) => Verdict::wait(format!("cannot read the routes: {why}")),
             (_, Probe::Unreadable(why)) => Verdict::wait(format!("cannot read the nodes: {why}")),
             _ => Verdict::Settled,
@@ -57,7 +57,7 @@ fn wanted(look: &Look<'_>) -> Probe<BTreeSet<Route>> {
     if look.desired.cni(&[]).is_none() {
         return Probe::Seen(BTreeSet::new());
     }
-    let peers = match &look.observed.peers {
+    let peers = match &look.observed.kube.peers {
         Probe::Seen(peers) => peers,
         Probe::Absent => return Probe::Absent,
         Probe::Unreadable(why) => return Probe::Unreadable(why.clone()),

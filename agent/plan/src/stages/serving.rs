@@ -25,7 +25,7 @@ const UNKNOWN_NODE_GRACE: Duration = Duration::from_secs(60);
 /// people to decide on: it is no fault of this machine, and nothing of it waits for that.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
-    let Probe::Seen(peers) = &observed.peers else {
+    let Probe::Seen(peers) = &observed.kube.peers else {
         return Verdict::Settled;
     };
     if !look.desired.role.is_control_plane() {
@@ -54,15 +54,15 @@ fn roles(peers: &[PeerSeen]) -> impl Iterator<Item = Action> {
 
 fn certificates(look: &Look<'_>, peers: &[PeerSeen]) -> Vec<Action> {
     let observed = look.observed;
-    let Probe::Seen(requests) = &observed.serving else {
+    let Probe::Seen(requests) = &observed.kube.serving else {
         return Vec::new();
     };
     // Of a node that cannot be read nothing is known: it may be the one that asks.
-    if matches!(observed.node, Probe::Unreadable(_)) {
+    if matches!(observed.kube.node, Probe::Unreadable(_)) {
         return Vec::new();
     }
-    let cluster = KnownCluster::new(look.desired, observed.node.seen(), peers);
-    let mut told = observed.serving_reported.clone();
+    let cluster = KnownCluster::new(look.desired, observed.kube.node.seen(), peers);
+    let mut told = observed.kube.serving_reported.clone();
     let (mut right, mut others) = (Vec::new(), Vec::new());
     for request in requests.iter() {
         let name = request.name.clone();

@@ -19,14 +19,19 @@ const DATA: &str = "/var/lib/etcd";
 /// What fails is a condition, and no reason for this stage to wait: nothing of the machine depends on it.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
-    let open = observed.etcd_order.seen().is_some_and(|order| !order.done);
-    let Some(members) = observed.members.seen().filter(|_| !open) else {
+    let open = observed.orders.etcd.seen().is_some_and(|order| !order.done);
+    let Some(members) = observed.etcd.members.seen().filter(|_| !open) else {
         return Verdict::Settled;
     };
-    let Some(own) = begun(look, members).filter(|_| !observed.going_down) else {
+    let Some(own) = begun(look, members).filter(|_| !observed.orders.going_down) else {
         return Verdict::Settled;
     };
-    match observed.alarms.iter().any(|(_, alarm)| alarm == NOSPACE) {
+    match observed
+        .etcd
+        .alarms
+        .iter()
+        .any(|(_, alarm)| alarm == NOSPACE)
+    {
         true if own.leader => make_room(look, members),
         true => Verdict::Settled,
         false => give_back(look, members, own),
@@ -34,7 +39,7 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 }
 
 fn told<'a>(look: &Look<'a>, member: &Member) -> Option<&'a Told> {
-    look.observed.etcd_told.get(&member.id)
+    look.observed.etcd.told.get(&member.id)
 }
 
 // While nothing can be written nobody can take a turn: the leader's machine does it for all, one after the other.
@@ -42,7 +47,7 @@ fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
     let tight = |member: &&Member| told(look, member).is_some_and(Told::has_hardly_room);
     let mut next: Vec<_> = members.iter().filter(tight).collect();
     next.sort_by_key(|member| member.leader);
-    let lately = |member: &&&Member| look.observed.defragmented.contains(&member.id);
+    let lately = |member: &&&Member| look.observed.etcd.defragmented.contains(&member.id);
     if let Some(member) = next.iter().find(|member| !lately(member)) {
         return defragment(member, true).map_or(Verdict::Settled, |act| Verdict::act(vec![act]));
     }
@@ -51,7 +56,7 @@ fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
             .iter()
             .any(|m| m.id == id && told(look, m).is_some())
     };
-    let mut raised = look.observed.alarms.iter();
+    let mut raised = look.observed.etcd.alarms.iter();
     let room = next.is_empty() && raised.all(|(id, alarm)| alarm != NOSPACE || answers(*id));
     if !room {
         return Verdict::Settled;
@@ -61,7 +66,7 @@ fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
         alarm: alarm.clone(),
         why: "there is room again",
     };
-    let full = look.observed.alarms.iter();
+    let full = look.observed.etcd.alarms.iter();
     let full = full.filter(|(_, alarm)| alarm == NOSPACE);
     Verdict::act(full.map(disarm).collect())
 }
@@ -72,7 +77,7 @@ fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
         let told = told(look, member);
         told.is_some_and(|told| told.db_bytes >= WORTH && told.fragmentation() >= FRAGMENTED)
     };
-    let lately = look.observed.defragmented.contains(&own.id);
+    let lately = look.observed.etcd.defragmented.contains(&own.id);
     let well = members.iter().all(|m| m.answers() && !m.learner);
     let others = || members.iter().filter(|m| m.id != own.id);
     if !worth(own) || lately || !well || (own.leader && others().any(worth)) {
@@ -84,7 +89,12 @@ fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
         return Verdict::Settled;
     }
     // It writes all that is in use a second time, beside what it logs meanwhile: an etcd whose disk is full ends.
-    let free = look.observed.file_systems.get(DATA).and_then(Probe::seen);
+    let free = look
+        .observed
+        .host
+        .file_systems
+        .get(DATA)
+        .and_then(Probe::seen);
     let fits = |told: &Told| free.is_some_and(|room| room.free_bytes / 2 >= told.db_bytes_in_use);
     if !told(look, own).is_some_and(fits) {
         return Verdict::Settled;

@@ -51,13 +51,12 @@ pub(super) fn desired_of(document: &str) -> Desired {
 /// A fresh machine: units that never ran, no files, no cluster.
 pub(super) fn fresh(desired: &Desired) -> Observed {
     let unit = |name: &str| (name.to_owned(), Probe::Seen(UnitSeen::default()));
-    Observed {
-        hostname: "machined".to_owned(),
-        node_ip: Probe::Seen("10.0.2.15".parse().unwrap()),
-        units: desired.unit_names().map(unit).collect(),
-        routes: Probe::Seen(Vec::new()),
-        ..Observed::default()
-    }
+    let mut observed = Observed::default();
+    observed.host.hostname = "machined".to_owned();
+    observed.host.node_ip = Probe::Seen("10.0.2.15".parse().unwrap());
+    observed.host.units = desired.unit_names().map(unit).collect();
+    observed.host.routes = Probe::Seen(Vec::new());
+    observed
 }
 
 /// The model's hands: what executing an action would make of a look.
@@ -68,10 +67,13 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
                 digest: file.digest(),
                 mode: file.mode,
             };
-            observed.files.insert(file.path.clone(), Probe::Seen(seen));
+            observed
+                .host
+                .files
+                .insert(file.path.clone(), Probe::Seen(seen));
         }
-        Action::RemoveFile { path } => drop(observed.files.remove(path)),
-        Action::SetHostname { name } => observed.hostname.clone_from(name),
+        Action::RemoveFile { path } => drop(observed.host.files.remove(path)),
+        Action::SetHostname { name } => observed.host.hostname.clone_from(name),
         Action::RemoveLink { .. } => {}
         Action::IssueLeaf { leaf, .. } => {
             let authority = machine_pki::Authority::generate(leaf.authority, at(NOW)).unwrap();
@@ -84,6 +86,7 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
                 server: leaf.server().map(str::to_owned),
             };
             observed
+                .host
                 .leaves
                 .insert(leaf.name.to_owned(), Probe::Seen(seen));
         }
@@ -96,26 +99,27 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
                 inputs: Some(inputs.clone()),
                 ..UnitSeen::default()
             };
-            observed.units.insert(unit.clone(), Probe::Seen(seen));
+            observed.host.units.insert(unit.clone(), Probe::Seen(seen));
         }
         Action::StopUnit { unit } => {
             observed
+                .host
                 .units
                 .insert(unit.clone(), Probe::Seen(UnitSeen::default()));
         }
-        Action::ApplyObjects { digest, .. } => observed.applied = Some(digest.clone()),
+        Action::ApplyObjects { digest, .. } => observed.kube.applied = Some(digest.clone()),
         Action::DrainNode { .. } => {
-            if let Probe::Seen(node) = &mut observed.node {
+            if let Probe::Seen(node) = &mut observed.kube.node {
                 node.cordoned_here = true;
             }
         }
         Action::UncordonNode { .. } => {
-            if let Probe::Seen(node) = &mut observed.node {
+            if let Probe::Seen(node) = &mut observed.kube.node {
                 node.cordoned_here = false;
             }
         }
         Action::MarkNode { change, .. } => {
-            if let Probe::Seen(node) = &mut observed.node {
+            if let Probe::Seen(node) = &mut observed.kube.node {
                 for (marks, all) in [
                     (&change.annotations, &mut node.annotations),
                     (&change.labels, &mut node.labels),
@@ -137,17 +141,17 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
             }
         }
         Action::UntaintNode { key, .. } => {
-            if let Probe::Seen(node) = &mut observed.node {
+            if let Probe::Seen(node) = &mut observed.kube.node {
                 node.taints.retain(|(one, ..)| one != key);
             }
         }
         Action::AssignPodCidrs { name, cidrs } => {
-            if let Probe::Seen(node) = &mut observed.node
+            if let Probe::Seen(node) = &mut observed.kube.node
                 && *name == desired.hostname
             {
                 node.pod_cidrs.clone_from(cidrs);
             }
-            if let Probe::Seen(peers) = &mut observed.peers
+            if let Probe::Seen(peers) = &mut observed.kube.peers
                 && let Some(peer) = Arc::make_mut(peers)
                     .iter_mut()
                     .find(|peer| peer.name == *name)
@@ -156,7 +160,7 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
             }
         }
         Action::SetRoutes { add, remove } => {
-            let Probe::Seen(routes) = &mut observed.routes else {
+            let Probe::Seen(routes) = &mut observed.host.routes else {
                 panic!("set unseen")
             };
             routes.retain(|have| !remove.contains(have) && !add.iter().any(|a| a.to == have.to));
@@ -181,10 +185,13 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
         | Action::SetEtcdAside { .. }
         | Action::FinishEtcdOrder { .. } => panic!("{action}: this machine is alone"),
         Action::KeepMembership { membership } => {
-            observed.membership = Probe::Seen(membership.clone());
+            observed.etcd.membership = Probe::Seen(membership.clone());
         }
         Action::FinishBootstrap => {
-            (observed.bootstrap_ordered, observed.bootstrap_done) = (false, true);
+            (
+                observed.orders.bootstrap_ordered,
+                observed.orders.bootstrap_done,
+            ) = (false, true);
         }
     }
     cluster(desired, observed);
@@ -194,26 +201,31 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
 fn cluster(desired: &Desired, observed: &mut Observed) {
     let written = |m: &RenderedFile| observed.has_file(&m.path, &m.digest(), m.mode);
     let active = |name: &str| {
-        let unit = observed.units.get(name).and_then(Probe::seen);
+        let unit = observed.host.units.get(name).and_then(Probe::seen);
         unit.is_some_and(|u| u.active_state == "active")
     };
-    let serves = desired.etcd.iter().chain(&desired.api_server).all(written);
+    let serves = desired
+        .etcd
+        .start
+        .iter()
+        .chain(&desired.api_server)
+        .all(written);
     // With which certificate is no business of the model.
-    let there = |m: &RenderedFile| observed.files.contains_key(&m.path);
+    let there = |m: &RenderedFile| observed.host.files.contains_key(&m.path);
     let controlled = desired.controllers.iter().all(there);
-    let etcd = !desired.etcd_unit || active(crate::desired::ETCD);
+    let etcd = !desired.etcd.is_unit || active(crate::desired::ETCD);
     if serves && etcd && active("kubelet.service") {
-        observed.etcd_data = Probe::Seen(());
-        observed.api_server = Probe::Seen(());
-        if observed.node.seen().is_none() {
-            observed.node = Probe::Seen(NodeSeen::default());
+        observed.etcd.data = Probe::Seen(());
+        observed.kube.api_server = Probe::Seen(());
+        if observed.kube.node.seen().is_none() {
+            observed.kube.node = Probe::Seen(NodeSeen::default());
         }
     }
-    if controlled && let Probe::Seen(node) = &mut observed.node {
+    if controlled && let Probe::Seen(node) = &mut observed.kube.node {
         node.pod_cidrs = vec!["10.244.0.0/24".parse().unwrap()];
     }
-    let network = observed.files.contains_key(crate::desired::CNI_FILE);
-    if let Probe::Seen(node) = &mut observed.node {
+    let network = observed.host.files.contains_key(crate::desired::CNI_FILE);
+    if let Probe::Seen(node) = &mut observed.kube.node {
         node.ready = network;
     }
 }
@@ -267,6 +279,7 @@ fn without_an_order_nothing_makes_a_cluster() {
     ));
     assert!(
         !observed
+            .host
             .files
             .contains_key("/etc/kubernetes/manifests/etcd.yaml")
     );
@@ -276,13 +289,11 @@ fn without_an_order_nothing_makes_a_cluster() {
 fn an_order_leads_to_a_ready_node_also_when_effects_are_lost() {
     for desired in [desired(), with_etcd_as_a_unit()] {
         for lose in [0, 2, 3, 5, 7] {
-            let mut observed = Observed {
-                bootstrap_ordered: true,
-                ..fresh(&desired)
-            };
+            let mut observed = fresh(&desired);
+            observed.orders.bootstrap_ordered = true;
             let end = settle(&desired, &mut observed, lose);
             assert!(end.settled(), "every {lose}th effect lost: {end:?}");
-            assert!(observed.bootstrap_done && !observed.bootstrap_ordered);
+            assert!(observed.orders.bootstrap_done && !observed.orders.bootstrap_ordered);
         }
     }
 }
@@ -290,16 +301,12 @@ fn an_order_leads_to_a_ready_node_also_when_effects_are_lost() {
 #[test]
 fn what_is_new_has_to_stay_up_before_a_machine_is_well() {
     let desired = desired();
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
     assert!(settle(&desired, &mut observed, 0).settled());
     let ready = |renewed| {
-        let observed = Observed {
-            renewed,
-            ..observed.clone()
-        };
+        let mut observed = observed.clone();
+        observed.kube.renewed = renewed;
         verdict(Stage::Ready, &desired, &observed, NOW).unwrap()
     };
     assert_eq!(ready(0), Verdict::Settled);
@@ -312,10 +319,8 @@ fn what_is_new_has_to_stay_up_before_a_machine_is_well() {
 #[test]
 fn controllers_start_anew_with_a_new_certificate_and_only_then() {
     let desired = desired();
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
     assert!(settle(&desired, &mut observed, 0).settled());
     let manifests = |observed: &Observed| {
         let names = [
@@ -325,19 +330,19 @@ fn controllers_start_anew_with_a_new_certificate_and_only_then() {
             "kube-scheduler",
         ];
         names.map(|name| {
-            observed.files[&format!("{}/{name}.yaml", crate::render::MANIFESTS)].clone()
+            observed.host.files[&format!("{}/{name}.yaml", crate::render::MANIFESTS)].clone()
         })
     };
     let before = manifests(&observed);
     // Not to be read for a moment.
-    let kept = observed.leaves.clone();
+    let kept = observed.host.leaves.clone();
     let unreadable = Probe::Unreadable("busy".to_owned());
     let name = "scheduler.conf".to_owned();
-    observed.leaves.insert(name.clone(), unreadable);
+    observed.host.leaves.insert(name.clone(), unreadable);
     let plan = verdict(Stage::Controllers, &desired, &observed, NOW).unwrap();
     assert_eq!(plan, Verdict::Settled);
-    observed.leaves = kept;
-    observed.leaves.remove(&name);
+    observed.host.leaves = kept;
+    observed.host.leaves.remove(&name);
     assert!(settle(&desired, &mut observed, 0).settled());
     let after = manifests(&observed);
     assert_eq!(before[..3], after[..3]);
@@ -347,13 +352,11 @@ fn controllers_start_anew_with_a_new_certificate_and_only_then() {
 #[test]
 fn who_goes_down_ends_its_controllers_and_then_its_api_server_and_never_etcd() {
     let desired = desired();
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
     assert!(settle(&desired, &mut observed, 0).settled());
     let there = |observed: &Observed| -> Vec<String> {
-        let manifests = observed.files.keys().filter_map(|path| {
+        let manifests = observed.host.files.keys().filter_map(|path| {
             let name = path.strip_prefix("/etc/kubernetes/manifests/")?;
             Some(name.trim_end_matches(".yaml").to_owned())
         });
@@ -361,18 +364,18 @@ fn who_goes_down_ends_its_controllers_and_then_its_api_server_and_never_etcd() {
     };
     let all = there(&observed);
     assert_eq!(all.len(), 4);
-    observed.retire = Retire::Controllers;
+    observed.orders.retire = Retire::Controllers;
     settle(&desired, &mut observed, 0);
     assert_eq!(there(&observed), ["etcd", "kube-apiserver"]);
-    observed.retire = Retire::ApiServer;
+    observed.orders.retire = Retire::ApiServer;
     settle(&desired, &mut observed, 0);
     assert_eq!(there(&observed), ["etcd"]);
     // Once more, and where one step was left out.
     settle(&desired, &mut observed, 0);
     assert_eq!(there(&observed), ["etcd"]);
-    observed.api_server = Probe::Absent;
+    observed.kube.api_server = Probe::Absent;
     // It stays after all, or its agent was killed.
-    observed.retire = Retire::Nothing;
+    observed.orders.retire = Retire::Nothing;
     assert!(settle(&desired, &mut observed, 0).settled());
     assert_eq!(there(&observed), all);
 }
@@ -391,10 +394,8 @@ fn what_an_earlier_document_wanted_goes_and_its_readers_are_told() {
     ));
     let less = desired_with("  network:\n    interfaces: [{name: eth0, dhcp: true}]\n");
     for lose in [0, 2, 3] {
-        let mut observed = Observed {
-            bootstrap_ordered: true,
-            ..fresh(&more)
-        };
+        let mut observed = fresh(&more);
+        observed.orders.bootstrap_ordered = true;
         assert!(settle(&more, &mut observed, 0).settled());
         let gone = [
             "/etc/systemd/network/10-machined-01.network",
@@ -410,11 +411,18 @@ fn what_an_earlier_document_wanted_goes_and_its_readers_are_told() {
             "/etc/iscsi/initiatorname.iscsi",
             "/etc/systemd/netlogd.conf",
         ];
-        assert!(gone.iter().all(|path| observed.files.contains_key(*path)));
+        assert!(
+            gone.iter()
+                .all(|path| observed.host.files.contains_key(*path))
+        );
         assert!(settle(&less, &mut observed, lose).settled());
-        assert!(!gone.iter().any(|path| observed.files.contains_key(*path)));
+        assert!(
+            !gone
+                .iter()
+                .any(|path| observed.host.files.contains_key(*path))
+        );
         for unit in &less.host {
-            let Some(Probe::Seen(seen)) = observed.units.get(unit.name) else {
+            let Some(Probe::Seen(seen)) = observed.host.units.get(unit.name) else {
                 panic!("{} is looked at", unit.name)
             };
             assert_eq!(seen.inputs.as_ref(), Some(&unit.inputs), "{}", unit.name);
@@ -423,7 +431,7 @@ fn what_an_earlier_document_wanted_goes_and_its_readers_are_told() {
     // A reader that never had anything to read is left alone.
     let mut observed = fresh(&less);
     settle(&less, &mut observed, 0);
-    let resolved = observed.units.get("systemd-resolved.service");
+    let resolved = observed.host.units.get("systemd-resolved.service");
     assert_eq!(resolved, Some(&Probe::Seen(UnitSeen::default())));
 }
 
@@ -438,10 +446,8 @@ fn every_need_comes_before_who_needs_it() {
 #[test]
 fn a_member_that_lost_its_data_never_starts_a_second_cluster() {
     let desired = desired();
-    let mut observed = Observed {
-        bootstrap_done: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_done = true;
     let end = settle(&desired, &mut observed, 0);
     assert!(
         matches!(end.verdict(Stage::Etcd), Some(Verdict::Blocked { .. })),
@@ -449,6 +455,7 @@ fn a_member_that_lost_its_data_never_starts_a_second_cluster() {
     );
     assert!(
         !observed
+            .host
             .files
             .contains_key("/etc/kubernetes/manifests/etcd.yaml")
     );
@@ -457,14 +464,12 @@ fn a_member_that_lost_its_data_never_starts_a_second_cluster() {
 #[test]
 fn what_does_not_answer_takes_no_manifest_away_and_restarts_nothing() {
     let desired = desired();
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
     settle(&desired, &mut observed, 0);
-    observed.api_server = Probe::Unreadable("timeout".to_owned());
-    observed.node = Probe::Unreadable("timeout".to_owned());
-    observed.etcd_data = Probe::Unreadable("I/O error".to_owned());
+    observed.kube.api_server = Probe::Unreadable("timeout".to_owned());
+    observed.kube.node = Probe::Unreadable("timeout".to_owned());
+    observed.etcd.data = Probe::Unreadable("I/O error".to_owned());
     let now = plan(&desired, &observed, NOW);
     assert!(
         !now.stages
@@ -477,13 +482,11 @@ fn what_does_not_answer_takes_no_manifest_away_and_restarts_nothing() {
 #[test]
 fn a_stopped_unit_is_started_and_a_restarting_one_left_alone() {
     let desired = desired();
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
     settle(&desired, &mut observed, 0);
     let set = |observed: &mut Observed, state: &str| {
-        let Some(Probe::Seen(unit)) = observed.units.get_mut("kubelet.service") else {
+        let Some(Probe::Seen(unit)) = observed.host.units.get_mut("kubelet.service") else {
             panic!("kubelet is looked at");
         };
         unit.active_state = state.to_owned();
@@ -508,16 +511,14 @@ fn a_stopped_unit_is_started_and_a_restarting_one_left_alone() {
 #[test]
 fn without_an_address_only_the_host_is_worked_on() {
     let desired = desired();
-    let mut observed = Observed {
-        node_ip: Probe::Absent,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.host.node_ip = Probe::Absent;
     let end = settle(&desired, &mut observed, 0);
     assert!(
         matches!(end.verdict(Stage::Host), Some(Verdict::Blocked { .. })),
         "{end:?}"
     );
-    assert!(observed.leaves.is_empty());
+    assert!(observed.host.leaves.is_empty());
 }
 
 #[test]
@@ -539,7 +540,7 @@ pub(super) fn peer(name: &str, address: &str, pods: &str) -> PeerSeen {
 }
 
 fn routes(observed: &Observed) -> Vec<String> {
-    let seen = observed.routes.seen().unwrap();
+    let seen = observed.host.routes.seen().unwrap();
     let mut words: Vec<_> = seen.iter().map(|r| format!("{} {}", r.to, r.via)).collect();
     words.sort();
     words
@@ -548,10 +549,8 @@ fn routes(observed: &Observed) -> Vec<String> {
 #[test]
 fn routes_follow_the_nodes_and_outlive_an_api_that_is_away() {
     let desired = desired();
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
     settle(&desired, &mut observed, 0);
     let this = peer(&desired.hostname, "10.0.2.15", "10.244.0.0/24");
     let (w1, w2) = (
@@ -560,21 +559,21 @@ fn routes_follow_the_nodes_and_outlive_an_api_that_is_away() {
     );
     // It may not draw other traffic than pods'.
     let liar = peer("n3", "10.0.2.18", "10.96.0.0/24");
-    observed.peers = Probe::Seen([this, w1.clone(), w2, liar].into());
+    observed.kube.peers = Probe::Seen([this, w1.clone(), w2, liar].into());
     for lose in [0, 2] {
         assert!(settle(&desired, &mut observed, lose).settled());
     }
     let both = ["10.244.1.0/24 10.0.2.16", "10.244.2.0/24 10.0.2.17"];
     assert_eq!(routes(&observed), both);
 
-    observed.peers = Probe::Unreadable("timeout".to_owned());
+    observed.kube.peers = Probe::Unreadable("timeout".to_owned());
     let end = settle(&desired, &mut observed, 0);
     assert!(!end.settled(), "{end:?}");
     assert_eq!(end.verdict(Stage::Ready), Some(&Verdict::Settled));
     assert_eq!(routes(&observed), both);
 
     let moved = peer("n1", "10.0.2.20", "10.244.1.0/24");
-    observed.peers = Probe::Seen([moved].into());
+    observed.kube.peers = Probe::Seen([moved].into());
     assert!(settle(&desired, &mut observed, 0).settled());
     assert_eq!(routes(&observed), ["10.244.1.0/24 10.0.2.20"]);
 }
@@ -596,7 +595,7 @@ fn routes_lead_through_a_nodes_address_of_the_same_family() {
     };
     let mut observed = fresh(&desired);
     let mut added = |peer: PeerSeen| {
-        observed.peers = Probe::Seen([peer].into());
+        observed.kube.peers = Probe::Seen([peer].into());
         match verdict(Stage::Routes, &desired, &observed, NOW) {
             Some(Verdict::Act { actions }) => match actions.as_slice() {
                 [Action::SetRoutes { add, .. }] => add
@@ -619,10 +618,10 @@ fn routes_lead_through_a_nodes_address_of_the_same_family() {
 fn a_node_that_went_down_on_purpose_is_uncordoned_and_anothers_cordon_stays() {
     let desired = desired();
     let mut observed = fresh(&desired);
-    observed.bootstrap_ordered = true;
+    observed.orders.bootstrap_ordered = true;
     settle(&desired, &mut observed, 0);
-    let Probe::Seen(node) = &mut observed.node else {
-        panic!("no node: {:?}", observed.node)
+    let Probe::Seen(node) = &mut observed.kube.node else {
+        panic!("no node: {:?}", observed.kube.node)
     };
     node.cordoned_here = true;
     let name = desired.hostname.clone();
@@ -646,7 +645,11 @@ fn a_worker_starts_its_kubelet_when_there_is_a_cluster_to_ask() {
     let desired = Desired::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None);
     let mut observed = fresh(&desired);
     let started = |observed: &Observed| {
-        let unit = observed.units.get("kubelet.service").and_then(Probe::seen);
+        let unit = observed
+            .host
+            .units
+            .get("kubelet.service")
+            .and_then(Probe::seen);
         unit.is_some_and(|unit| unit.active_state == "active")
     };
     let end = settle(&desired, &mut observed, 0);
@@ -655,23 +658,23 @@ fn a_worker_starts_its_kubelet_when_there_is_a_cluster_to_ask() {
         "{end:?}"
     );
     assert!(!started(&observed));
-    observed.endpoint = Probe::Seen(());
+    observed.kube.endpoint = Probe::Seen(());
     let end = settle(&desired, &mut observed, 0);
     assert!(
         matches!(end.verdict(Stage::Kubelet), Some(Verdict::Blocked { .. })),
         "its certificate may come any moment: {end:?}"
     );
-    observed.kubelet_certificate = Probe::Unreadable("port 50000 is closed".to_owned());
+    observed.kube.kubelet_certificate = Probe::Unreadable("port 50000 is closed".to_owned());
     settle(&desired, &mut observed, 0);
     assert!(started(&observed), "by token");
     // A certificate that comes after all is a reason to start anew, once.
-    observed.kubelet_certificate = Probe::Seen(());
+    observed.kube.kubelet_certificate = Probe::Seen(());
     let now = plan(&desired, &observed, NOW);
     let verdict = now.verdict(Stage::Kubelet);
     assert!(matches!(verdict, Some(Verdict::Act { .. })), "{now:?}");
     settle(&desired, &mut observed, 0);
     // It runs, and an endpoint that goes away stops nothing.
-    observed.endpoint = Probe::Absent;
+    observed.kube.endpoint = Probe::Absent;
     let end = settle(&desired, &mut observed, 0);
     assert_eq!(end.verdict(Stage::Kubelet), Some(&Verdict::Settled));
 }
@@ -693,7 +696,7 @@ fn a_systemd_that_does_not_answer_is_asked_for_nothing() {
         verdict(Stage::Host, &desired, &observed, NOW),
         Some(Verdict::Settled)
     );
-    for seen in observed.units.values_mut() {
+    for seen in observed.host.units.values_mut() {
         *seen = Probe::Unreadable("the bus is away".to_owned());
     }
     for stage in [Stage::Host, Stage::Firewall] {

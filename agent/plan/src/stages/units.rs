@@ -18,7 +18,7 @@ pub(super) fn restarted(look: &Look<'_>, unit: &Unit) -> Verdict {
 
 /// Whether it runs or will by itself; also where nobody can tell.
 pub(super) fn runs(look: &Look<'_>, name: &str) -> bool {
-    match look.observed.units.get(name) {
+    match look.observed.host.units.get(name) {
         Some(Probe::Seen(seen)) => matches!(
             seen.active_state.as_str(),
             "active" | "activating" | "deactivating" | "reloading" | "refreshing"
@@ -30,7 +30,12 @@ pub(super) fn runs(look: &Look<'_>, name: &str) -> bool {
 
 /// A unit that takes what is new while it goes on.
 pub(super) fn reloaded(look: &Look<'_>, unit: &Unit) -> Verdict {
-    let seen = look.observed.units.get(unit.name).and_then(Probe::seen);
+    let seen = look
+        .observed
+        .host
+        .units
+        .get(unit.name)
+        .and_then(Probe::seen);
     let runs = seen.is_some_and(|seen| seen.active_state == "active" && seen.inputs.is_some());
     let restart = supervise(look, unit, &unit.inputs);
     let Verdict::Act { actions } = restart else {
@@ -46,13 +51,18 @@ pub(super) fn reloaded(look: &Look<'_>, unit: &Unit) -> Verdict {
 /// Whether the unit was started with its present inputs in this boot. One that has none and never had
 /// any is as it should be.
 pub(super) fn applied(look: &Look<'_>, unit: &Unit) -> bool {
-    let seen = look.observed.units.get(unit.name).and_then(Probe::seen);
+    let seen = look
+        .observed
+        .host
+        .units
+        .get(unit.name)
+        .and_then(Probe::seen);
     let never = seen.is_none_or(|seen| seen.inputs.is_none());
     (unit.files.is_empty() && never) || started_with(look, unit.name, &unit.inputs)
 }
 
 pub(super) fn started_with(look: &Look<'_>, name: &str, inputs: &str) -> bool {
-    let seen = look.observed.units.get(name).and_then(Probe::seen);
+    let seen = look.observed.host.units.get(name).and_then(Probe::seen);
     seen.and_then(|u| u.inputs.as_deref()) == Some(inputs)
 }
 
@@ -63,7 +73,7 @@ pub(super) fn silent(unit: &Unit, why: &str) -> String {
 
 /// What brings a unit to run with its files and these inputs.
 pub(super) fn supervise(look: &Look<'_>, unit: &Unit, inputs: &str) -> Verdict {
-    let seen = match look.observed.units.get(unit.name) {
+    let seen = match look.observed.host.units.get(unit.name) {
         Some(Probe::Seen(seen)) => seen,
         Some(Probe::Unreadable(why)) => return Verdict::wait(silent(unit, why)),
         Some(Probe::Absent) | None => {

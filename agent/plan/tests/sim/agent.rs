@@ -64,10 +64,11 @@ impl World {
                     Stage::Cluster,
                     Stage::MaintenanceLock,
                 ];
-                let api = observed.api_server == Probe::Seen(());
+                let api = observed.kube.api_server == Probe::Seen(());
                 let api = api || machine.identity.apart;
-                let may =
-                    |stage: &Stage| *stage != Stage::Cluster || (api && observed.bootstrap_ordered);
+                let may = |stage: &Stage| {
+                    *stage != Stage::Cluster || (api && observed.orders.bootstrap_ordered)
+                };
                 for stage in others.into_iter().filter(may) {
                     match judge(stage) {
                         Some(Verdict::Act { actions: more }) => actions.extend(more),
@@ -85,8 +86,8 @@ impl World {
         machine.seen = Some(Seen {
             actions,
             whole,
-            answered: observed.members.seen().is_some(),
-            listens: observed.api_server != Probe::Absent,
+            answered: observed.etcd.members.seen().is_some(),
+            listens: observed.kube.api_server != Probe::Absent,
         });
     }
 
@@ -238,7 +239,7 @@ impl World {
         let machine = &mut self.machines[at];
         let wish = machine.wish();
         let probe = |seen: Option<_>| seen.map_or(Probe::Absent, Probe::Seen);
-        let unit = wish.desired.etcd_unit;
+        let unit = wish.desired.etcd.is_unit;
         let file = match unit {
             true => &machine.arguments,
             false => &machine.manifest,
@@ -258,48 +259,47 @@ impl World {
         let own = [Some(machine.identity.address), machine.former];
         let address = |of: u8| IpAddr::from([192, 0, 2, of + 1]);
         let member_at_old_address = answers && machine.listens != peer_url(machine);
-        Observed {
-            units: unit.then_some(seen).into_iter().collect(),
-            boot: machine.boot.to_string(),
-            addresses: own.into_iter().flatten().map(address).collect(),
-            member_at_old_address,
-            etcd_data: probe(machine.data.map(|_| ())),
-            membership: machine
-                .membership
-                .clone()
-                .map_or(Probe::Absent, Probe::Seen),
-            members,
-            maintenance_lock,
-            going_down: machine.going.is_some(),
-            retire: machine.retire,
-            bootstrap_ordered: machine.order == Order::Ordered,
-            bootstrap_done: machine.order == Order::Done,
-            api_server: match machine.api {
-                Some(0) if answers => Probe::Seen(()),
-                Some(0) => Probe::Unreadable(String::new()),
-                _ => Probe::Absent,
-            },
-            etcd_order: machine
-                .etcd_order
-                .clone()
-                .map_or(Probe::Absent, Probe::Seen),
-            etcd_runs: probe(matches!(machine.etcd, Process::Up(_)).then_some(())),
-            applied: Some(wish.objects.clone()),
-            files: BTreeMap::from([
-                (
-                    wish.path.clone(),
-                    manifest.map_or(Probe::Absent, Probe::Seen),
-                ),
-                (
-                    wish.api_path.clone(),
-                    machine
-                        .api_manifest
-                        .clone()
-                        .map_or(Probe::Absent, Probe::Seen),
-                ),
-            ]),
-            ..Observed::default()
-        }
+        let mut observed = Observed::default();
+        observed.host.units = unit.then_some(seen).into_iter().collect();
+        observed.host.boot = machine.boot.to_string();
+        observed.host.addresses = own.into_iter().flatten().map(address).collect();
+        observed.etcd.member_at_old_address = member_at_old_address;
+        observed.etcd.data = probe(machine.data.map(|_| ()));
+        observed.etcd.membership = machine
+            .membership
+            .clone()
+            .map_or(Probe::Absent, Probe::Seen);
+        observed.etcd.members = members;
+        observed.etcd.maintenance_lock = maintenance_lock;
+        observed.orders.going_down = machine.going.is_some();
+        observed.orders.retire = machine.retire;
+        observed.orders.bootstrap_ordered = machine.order == Order::Ordered;
+        observed.orders.bootstrap_done = machine.order == Order::Done;
+        observed.kube.api_server = match machine.api {
+            Some(0) if answers => Probe::Seen(()),
+            Some(0) => Probe::Unreadable(String::new()),
+            _ => Probe::Absent,
+        };
+        observed.orders.etcd = machine
+            .etcd_order
+            .clone()
+            .map_or(Probe::Absent, Probe::Seen);
+        observed.orders.etcd_runs = probe(matches!(machine.etcd, Process::Up(_)).then_some(()));
+        observed.kube.applied = Some(wish.objects.clone());
+        observed.host.files = BTreeMap::from([
+            (
+                wish.path.clone(),
+                manifest.map_or(Probe::Absent, Probe::Seen),
+            ),
+            (
+                wish.api_path.clone(),
+                machine
+                    .api_manifest
+                    .clone()
+                    .map_or(Probe::Absent, Probe::Seen),
+            ),
+        ]);
+        observed
     }
 
     /// Whether it worked. Who was killed in between has not kept it in mind.
@@ -410,7 +410,7 @@ impl World {
             machine.api = None;
             return true;
         }
-        if machine.wish().desired.etcd_unit {
+        if machine.wish().desired.etcd.is_unit {
             machine.arguments = Some(manifest);
             return true;
         }
@@ -430,7 +430,7 @@ impl World {
     fn remove_file(&mut self, at: usize, path: &str) -> bool {
         let machine = &mut self.machines[at];
         let wish = machine.wish();
-        if path == wish.path && wish.desired.etcd_unit {
+        if path == wish.path && wish.desired.etcd.is_unit {
             machine.arguments = None;
         } else if path == wish.path {
             machine.manifest = None;

@@ -76,7 +76,7 @@ impl World {
     pub(crate) fn judge_lock(&mut self, at: usize, action: &Action, seen: &Seen, held: bool) {
         let wish = self.machines[at].wish();
         let machine = &self.machines[at];
-        let unit = wish.desired.etcd_unit;
+        let unit = wish.desired.etcd.is_unit;
         let runs = seen.answered && machine.manifest.is_some();
         let manifest = machine.manifest.as_ref().map(|m| &m.seen.digest);
         let right = wish.begun.iter().any(|digest| manifest == Some(digest));
@@ -165,7 +165,7 @@ impl World {
         if !fresh {
             return None;
         }
-        if machine.data != Some(id) || wish.desired.etcd_peer_url != url {
+        if machine.data != Some(id) || wish.desired.etcd.peer_url != url {
             return Some("another's address is listed");
         }
         // It is restarted next.
@@ -247,7 +247,7 @@ impl World {
             return Some("etcd does not run");
         }
         let listed = self.cluster.find(id).map(|e| &e.member.peer_urls[0]);
-        if listed != Some(&wish.desired.etcd_peer_url) {
+        if listed != Some(&wish.desired.etcd.peer_url) {
             return Some("is listed where it is no more");
         }
         // What was accepted last is in force.

@@ -305,14 +305,15 @@ impl Wish {
         let wish = Rc::new(Self {
             identity,
             peers: key.1.clone(),
-            path: path(&desired.etcd),
+            path: path(&desired.etcd.start),
             api_path: path(&desired.api_server),
             api: desired.api_server.as_ref().map(RenderedFile::digest),
-            objects: objects_digest(&desired.objects),
+            objects: objects_digest(&desired.objects.wanted),
             begun: desired
-                .etcd_begun
+                .etcd
+                .begun
                 .iter()
-                .chain(&desired.etcd)
+                .chain(&desired.etcd.start)
                 .map(RenderedFile::digest)
                 .collect(),
             desired,
@@ -373,7 +374,7 @@ fn whole(bundle: &Bundle, facts: &HostFacts, joined: Option<&Membership>) -> Des
     let secrets = bundle.secrets.as_ref().expect("secrets");
     let mut desired = Desired::new(&bundle.config, secrets, facts, None, joined);
     // No stage that is asked here has to do with these, but for the digest of the objects.
-    desired.objects.clear();
+    desired.objects.wanted.clear();
     desired.authorities.clear();
     desired.leaves.clear();
     desired.host.clear();
@@ -388,7 +389,7 @@ fn desired(identity: Identity, joined: Option<&Membership>) -> Desired {
     if let Some(joined) = joined {
         let initial_cluster = joined.initial_cluster.clone();
         let wish = EtcdWish::Join { initial_cluster };
-        desired.etcd = Some(etcd_file(&base.bundle.config, &base.facts, &wish));
+        desired.etcd.start = Some(etcd_file(&base.bundle.config, &base.facts, &wish));
     }
     desired
 }

@@ -84,11 +84,9 @@ fn nobody_is_signed_where_another_machine_is() {
         peer("w2", &["10.0.0.9"]),
         peer("cp2", &["10.0.0.12", "fd00::12"]),
     ];
-    let observed = Observed {
-        addresses: vec![ip("10.0.0.11"), ip("192.168.7.11")],
-        peers: Probe::Seen(peers.into()),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.host.addresses = vec![ip("10.0.0.11"), ip("192.168.7.11")];
+    observed.kube.peers = Probe::Seen(peers.into());
     let claimed = claimed(&config, &[ip("10.0.0.13")], Some(&observed), "w2");
     let others = [
         "10.0.0.41",    // etcd's machine

@@ -104,10 +104,8 @@ async fn who_may_only_look_cannot_try_out_passwords() {
         let (digest, mode) = (file.digest(), file.mode);
         (file.path.clone(), Probe::Seen(FileSeen { digest, mode }))
     });
-    let observed = Observed {
-        files: seen.collect(),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.host.files = seen.collect();
     let last = Intermediates {
         plan: plan(&desired, &observed, 0),
         observed,

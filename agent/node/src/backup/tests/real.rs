@@ -46,7 +46,7 @@ impl Lab {
         let root = scratch.path();
         place(root, &desired, &bundle);
         let ports = Ports::free();
-        let words = arguments(desired.etcd.as_ref().unwrap()).into_iter();
+        let words = arguments(desired.etcd.start.as_ref().unwrap()).into_iter();
         let words = words.map(|word| ports.moved(&below(root, &word)));
         let mut etcd = Process::start(
             Command::new(etcd_program()).args(words),

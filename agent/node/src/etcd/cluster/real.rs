@@ -94,7 +94,7 @@ async fn of_two_that_are_added_in_the_same_moment_none_waits_in_vain() {
     let at = BTreeSet::from([machines.machines[0].address()]);
     let join = async |index: usize| {
         let machine = &machines.machines[index];
-        let url = machine.desired().etcd_peer_url;
+        let url = machine.desired().etcd.peer_url;
         let as_whom = (machine.name.as_str(), url.as_str());
         machine.cluster.join(&at, as_whom, &machine.ledger).await
     };
@@ -136,7 +136,7 @@ async fn who_leads_hands_over(machines: &Machines) {
         let leads = leader().await;
         for machine in machines.machines.iter().filter(|m| m.name != leads) {
             assert_eq!(machine.with_the_address().await, None);
-            let url = machine.desired().etcd_peer_url;
+            let url = machine.desired().etcd.peer_url;
             let nothing = machine
                 .cluster
                 .forfeit((machine.address(), &url), true)

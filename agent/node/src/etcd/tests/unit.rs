@@ -132,8 +132,8 @@ mod real {
             let desired = self.desired();
             let wal = self.here("/var/lib/etcd/member/wal");
             // One that is as it was written is as it is desired.
-            let told = desired.etcd.iter().chain(&desired.etcd_begun);
-            let path = desired.etcd.as_ref().unwrap().path.clone();
+            let told = desired.etcd.start.iter().chain(&desired.etcd.begun);
+            let path = desired.etcd.start.as_ref().unwrap().path.clone();
             let there = files::look(&self.here(&path));
             let seen = told
                 .filter(|file| {
@@ -147,13 +147,12 @@ mod real {
                     Probe::Seen(machine_plan::observed::FileSeen { digest, mode })
                 })
                 .next();
-            Observed {
-                etcd_data: files::has_log(Path::new(&wal)),
-                bootstrap_ordered: true,
-                files: [(path, seen.unwrap_or(there))].into(),
-                units: [(ETCD.to_owned(), Probe::Seen(self.unit().await))].into(),
-                ..Observed::default()
-            }
+            let mut observed = Observed::default();
+            observed.etcd.data = files::has_log(Path::new(&wal));
+            observed.orders.bootstrap_ordered = true;
+            observed.host.files = [(path, seen.unwrap_or(there))].into();
+            observed.host.units = [(ETCD.to_owned(), Probe::Seen(self.unit().await))].into();
+            observed
         }
 
         /// What the stage says of this look, carried out.
@@ -225,7 +224,7 @@ mod real {
         let begun = lab.observe().await;
         assert_eq!(lab.carry_out(&begun).await, ["Settled"]);
 
-        let manifest = desired(&lab.pod, lab.address).etcd.unwrap();
+        let manifest = desired(&lab.pod, lab.address).etcd.start.unwrap();
         let expected = arguments(&manifest).into_iter();
         let expected: Vec<_> = expected.map(|word| lab.here(&word)).collect();
         assert!(expected.len() > 15, "{expected:?}");
@@ -241,21 +240,19 @@ mod real {
         within(START, "its restart", again).await;
         lab.serves().await;
 
-        let discard = Observed {
-            etcd_order: Probe::Seen(EtcdOrder {
-                version: EtcdOrder::VERSION,
-                id: "discard-7".to_owned(),
-                by: "test".to_owned(),
-                ordered_ms: 7,
-                verb: EtcdVerb::Discard,
-                boot: String::new(),
-                force: false,
-                done: false,
-            }),
-            etcd_runs: lab.data().runs(),
-            ..lab.observe().await
-        };
-        assert_eq!(discard.etcd_runs, Probe::Seen(()));
+        let mut discard = lab.observe().await;
+        discard.orders.etcd = Probe::Seen(EtcdOrder {
+            version: EtcdOrder::VERSION,
+            id: "discard-7".to_owned(),
+            by: "test".to_owned(),
+            ordered_ms: 7,
+            verb: EtcdVerb::Discard,
+            boot: String::new(),
+            force: false,
+            done: false,
+        });
+        discard.orders.etcd_runs = lab.data().runs();
+        assert_eq!(discard.orders.etcd_runs, Probe::Seen(()));
         let stopped = ["stop etcd.service", "remove /etc/etcd/etcd.env"];
         assert_eq!(lab.carry_out(&discard).await, stopped);
         assert_eq!(lab.unit().await.active_state, "inactive");

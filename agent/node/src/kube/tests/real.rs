@@ -29,7 +29,8 @@ const JOINING: &str = "system:bootstrappers:kubeadm:default-node-token";
 
 /// Kind, namespace and name to resourceVersion of all that we apply.
 fn versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
-    let list = json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects });
+    let list =
+        json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects.wanted });
     let seen = cluster.kubectl(&["get", "-f", "-", "-o", "json"], &list.to_string());
     let seen: Value = serde_json::from_str(&printed(seen)).unwrap();
     let version = |object: &Value| {
@@ -50,14 +51,14 @@ fn versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
 #[tokio::test]
 async fn every_object_is_applied_and_a_second_time_changes_nothing() {
     let cluster = ControlPlane::start().await;
-    let objects = &cluster.desired.objects;
+    let objects = &cluster.desired.objects.wanted;
     assert!(objects.len() > 10, "{}", objects.len());
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
@@ -69,7 +70,7 @@ async fn every_object_is_applied_and_a_second_time_changes_nothing() {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
@@ -93,7 +94,7 @@ async fn every_object_is_applied_and_a_second_time_changes_nothing() {
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
@@ -117,7 +118,7 @@ async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
     let etcd = ExternalEtcd::start(&scratch);
     let url = etcd.url();
     let cluster = ControlPlane::start_on(Some(etcd)).await;
-    assert!(cluster.desired.etcd.is_none() && cluster.desired.etcd_elsewhere);
+    assert!(cluster.desired.etcd.start.is_none() && cluster.desired.etcd.elsewhere);
     let authorities = &cluster.bundle.secrets.as_ref().unwrap();
     assert!(authorities.etcd_ca.is_none(), "nothing here signs for it");
     for (path, mode) in [
@@ -127,13 +128,13 @@ async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
         let file = std::fs::metadata(cluster.path(path)).unwrap();
         assert_eq!(file.permissions().mode() & 0o777, mode, "{path}");
     }
-    let objects = &cluster.desired.objects;
+    let objects = &cluster.desired.objects.wanted;
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
@@ -191,7 +192,7 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
     let refused = kube.assign_pod_cidrs(access, (NODE, &other), NODE).await;
     let why = refused.unwrap_err().to_string();
     assert!(why.contains("may not change podCIDR"), "{why}");
-    let (labels, taints) = (&cluster.desired.node_labels, &cluster.desired.node_taints);
+    let (labels, taints) = (&cluster.desired.node.labels, &cluster.desired.node.taints);
     assert!(!labels.is_empty() && !taints.is_empty());
     let annotations = [("example.com/Rack".to_owned(), "r1: a, \"b\"".to_owned())];
     let set = |pairs: &[(String, String)]| {
@@ -277,8 +278,8 @@ async fn an_api_server_that_is_away_is_a_value() {
     cluster.api_server.signal(Signal::STOP);
     let (kube, access) = (super::super::Kube::default(), cluster.access.clone());
     let probes = async {
-        let ready = crate::limited(kube.ready(&access));
-        let node = crate::limited(kube.node(&access, NODE));
+        let ready = crate::probe::limited(kube.ready(&access));
+        let node = crate::probe::limited(kube.node(&access, NODE));
         futures_util::join!(ready, node)
     };
     let (ready, node) = within(Duration::from_secs(30), "the probes", Box::pin(probes)).await;
@@ -300,8 +301,8 @@ async fn an_api_server_that_is_away_is_a_value() {
     let why = kube
         .apply(
             &access,
-            &cluster.desired.objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.wanted,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
@@ -324,13 +325,13 @@ async fn an_api_server_that_is_away_is_a_value() {
 #[tokio::test]
 async fn kubectl_finds_the_rights_that_joining_takes() {
     let cluster = ControlPlane::start().await;
-    let objects = &cluster.desired.objects;
+    let objects = &cluster.desired.objects.wanted;
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await

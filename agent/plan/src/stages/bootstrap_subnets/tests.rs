@@ -10,24 +10,20 @@ use crate::verdict::Verdict;
 /// The founder's machine as its API server begins to answer: its node has no subnet yet, and there is no
 /// controller manager.
 fn bootstrap_subnets(desired: &Desired) -> Observed {
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        peers: Probe::Seen([].into()),
-        ..fresh(desired)
-    };
+    let mut observed = fresh(desired);
+    observed.orders.bootstrap_ordered = true;
+    observed.kube.peers = Probe::Seen([].into());
     assert!(settle(desired, &mut observed, 0).settled());
     for file in &desired.controllers {
-        observed.files.remove(&file.path);
+        observed.host.files.remove(&file.path);
     }
-    Observed {
-        bootstrap_ordered: true,
-        bootstrap_done: false,
-        node: Probe::Seen(NodeSeen {
-            registered: NOW - 3,
-            ..NodeSeen::default()
-        }),
-        ..observed
-    }
+    observed.orders.bootstrap_ordered = true;
+    observed.orders.bootstrap_done = false;
+    observed.kube.node = Probe::Seen(NodeSeen {
+        registered: NOW - 3,
+        ..NodeSeen::default()
+    });
+    observed
 }
 
 /// Of a document that turns this of the controller manager off.
@@ -79,7 +75,7 @@ fn the_founder_gives_subnets_until_its_controller_manager_does() {
         Some(&Verdict::Held { by: Stage::Network })
     );
     // Each another, and none that somebody has.
-    observed.peers = Probe::Seen(
+    observed.kube.peers = Probe::Seen(
         [
             without("cp2", "10.0.2.16"),
             peer("cp3", "10.0.2.17", "10.244.1.0/24"),
@@ -94,23 +90,24 @@ fn the_founder_gives_subnets_until_its_controller_manager_does() {
     ];
     assert_eq!(given(&desired, &observed), all);
     // Its own has one, and the order is done: the others' still, for a while.
-    let Probe::Seen(node) = &mut observed.node else {
+    let Probe::Seen(node) = &mut observed.kube.node else {
         panic!("a node")
     };
     node.pod_cidrs = vec!["10.244.0.0/24".parse().unwrap()];
-    (observed.bootstrap_ordered, observed.bootstrap_done) = (false, true);
+    (
+        observed.orders.bootstrap_ordered,
+        observed.orders.bootstrap_done,
+    ) = (false, true);
     assert_eq!(given(&desired, &observed), all[1..]);
     let later = verdict(Stage::Network, &desired, &observed, NOW + 60).unwrap();
     assert!(!said(&later).contains("assign"), "{later:?}");
     // Another machine's cluster, or a controller manager here.
-    let other = Observed {
-        bootstrap_done: false,
-        ..observed.clone()
-    };
+    let mut other = observed.clone();
+    other.orders.bootstrap_done = false;
     assert!(given(&desired, &other).is_empty());
     let manager = &desired.controllers[0].path;
     let there = Probe::Unreadable("something".to_owned());
-    observed.files.insert(manager.clone(), there);
+    observed.host.files.insert(manager.clone(), there);
     assert!(given(&desired, &observed).is_empty());
 }
 
@@ -120,10 +117,10 @@ fn where_no_lease_is_held_only_the_first_node_is_given_one() {
     let own = &desired.hostname;
     let mut observed = bootstrap_subnets(&desired);
     let first = [format!("{own} 10.244.0.0/24")];
-    observed.peers = Probe::Seen([without("cp2", "10.0.2.16")].into());
+    observed.kube.peers = Probe::Seen([without("cp2", "10.0.2.16")].into());
     for (voters, expected) in [(1, &first[..]), (2, &[])] {
         let member = |id| member(id, &format!("10.0.2.{id}"));
-        observed.members = Probe::Seen((1..=voters).map(member).collect());
+        observed.etcd.members = Probe::Seen((1..=voters).map(member).collect());
         assert_eq!(given(&desired, &observed), expected);
         let verdict = verdict(Stage::Controllers, &desired, &observed, NOW).unwrap();
         assert!(said(&verdict).starts_with("write"), "{verdict:?}");
@@ -133,21 +130,17 @@ fn where_no_lease_is_held_only_the_first_node_is_given_one() {
 #[test]
 fn the_controller_manager_waits_for_the_first_node() {
     let desired = desired();
-    let observed = Observed {
-        node: Probe::Absent,
-        bootstrap_since: NOW - 10,
-        ..bootstrap_subnets(&desired)
-    };
+    let mut observed = bootstrap_subnets(&desired);
+    observed.kube.node = Probe::Absent;
+    observed.orders.bootstrap_since = NOW - 10;
     let says = |observed: &Observed, now| {
         said(&verdict(Stage::Controllers, &desired, observed, now).unwrap())
     };
     assert!(says(&observed, NOW).contains("this machine's node gets its pod subnets first"));
     // Not for ever, and not in a later boot.
     assert!(says(&observed, NOW + 60).starts_with("write"));
-    let done = Observed {
-        bootstrap_ordered: false,
-        ..observed
-    };
+    let mut done = observed;
+    done.orders.bootstrap_ordered = false;
     assert!(says(&done, NOW).starts_with("write"));
 }
 
@@ -156,15 +149,15 @@ fn the_controller_manager_waits_some_seconds_for_control_planes_that_are_named()
     let named = "cluster:\n  controlPlanes: [10.0.2.15, 10.0.2.16]\n";
     let desired = desired_of(&DOCUMENT.replacen("cluster:\n", named, 1));
     let mut observed = bootstrap_subnets(&desired);
-    observed.members = Probe::Seen(Vec::new());
-    observed.addresses = vec!["10.0.2.15".parse().unwrap()];
+    observed.etcd.members = Probe::Seen(Vec::new());
+    observed.host.addresses = vec!["10.0.2.15".parse().unwrap()];
     let says = |observed: &Observed, now| {
         said(&verdict(Stage::Controllers, &desired, observed, now).unwrap())
     };
     assert!(says(&observed, NOW).contains("waits for that of 10.0.2.16"));
     // Whoever is not there by then may come tomorrow.
     assert!(says(&observed, NOW + 2).starts_with("write"));
-    observed.peers = Probe::Seen([peer("cp2", "10.0.2.16", "10.244.1.0/24")].into());
+    observed.kube.peers = Probe::Seen([peer("cp2", "10.0.2.16", "10.244.1.0/24")].into());
     assert!(says(&observed, NOW).starts_with("write"));
 }
 
@@ -175,19 +168,19 @@ fn the_controller_manager_waits_a_moment_for_nodes_that_come() {
     let says = |observed: &Observed, now| {
         said(&verdict(Stage::Controllers, &desired, observed, now).unwrap())
     };
-    let own = desired.etcd_peer_url.clone();
+    let own = desired.etcd.peer_url.clone();
     let alone = Member {
         peer_urls: vec![own],
         ..member(1, "10.0.2.15")
     };
     let waits = "nodes that come now get their pod subnets first: waits for that of cp2";
-    observed.members = Probe::Seen(vec![alone.clone()]);
+    observed.etcd.members = Probe::Seen(vec![alone.clone()]);
     assert!(says(&observed, NOW).starts_with("write"), "nobody comes");
     assert!(says(&observed, NOW - 2).contains("waits a moment for any"));
     // A member that is no node yet, or one without a subnet.
-    observed.members = Probe::Seen(vec![alone, member(2, "10.0.2.16")]);
+    observed.etcd.members = Probe::Seen(vec![alone, member(2, "10.0.2.16")]);
     assert!(says(&observed, NOW).contains(waits));
-    observed.peers = Probe::Seen([without("cp2", "10.0.2.16")].into());
+    observed.kube.peers = Probe::Seen([without("cp2", "10.0.2.16")].into());
     assert!(says(&observed, NOW).contains(waits));
     for (now, peers) in [
         // It has it, or does not come in time. A clock that went back is no reason to wait.
@@ -195,7 +188,7 @@ fn the_controller_manager_waits_a_moment_for_nodes_that_come() {
         (NOW + 60, Vec::new()),
         (NOW - 60, Vec::new()),
     ] {
-        observed.peers = Probe::Seen(peers.into());
+        observed.kube.peers = Probe::Seen(peers.into());
         assert!(says(&observed, now).starts_with("write"), "{now}");
     }
 }

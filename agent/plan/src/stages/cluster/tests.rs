@@ -4,7 +4,7 @@ use super::DNS_WAIT;
 use crate::action::Action;
 use crate::desired::Desired;
 use crate::files::Content;
-use crate::observed::{Observed, Probe};
+use crate::observed::Probe;
 use crate::render::DNS_NOT_READY;
 use crate::verdict::Verdict;
 
@@ -26,14 +26,12 @@ fn registers_with_it(desired: &Desired) -> bool {
 fn the_first_workloads_wait_for_names() {
     let desired = with(SCHEDULES);
     assert!(registers_with_it(&desired));
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&desired)
-    };
+    let mut observed = fresh(&desired);
+    observed.orders.bootstrap_ordered = true;
     assert!(settle(&desired, &mut observed, 0).settled());
     let look = |dns: Probe<()>, waited: i64| {
         let mut observed = observed.clone();
-        let Probe::Seen(node) = &mut observed.node else {
+        let Probe::Seen(node) = &mut observed.kube.node else {
             panic!("the node is there");
         };
         let taint = (DNS_NOT_READY, "", "NoSchedule");

@@ -44,10 +44,8 @@ fn desired_as(virtual_ip: bool, control_planes: &[&str], voter: Option<bool>) ->
 
 /// Units of these inputs, running, with their files there.
 fn running(desired: &Desired) -> Observed {
-    let mut observed = Observed {
-        node_ip: Probe::Seen(ip("10.0.2.15")),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.host.node_ip = Probe::Seen(ip("10.0.2.15"));
     for unit in desired.units() {
         let seen = UnitSeen {
             active_state: "active".to_owned(),
@@ -55,6 +53,7 @@ fn running(desired: &Desired) -> Observed {
             ..UnitSeen::default()
         };
         observed
+            .host
             .units
             .insert(unit.name.to_owned(), Probe::Seen(seen));
         for file in &unit.files {
@@ -62,7 +61,10 @@ fn running(desired: &Desired) -> Observed {
                 digest: file.digest(),
                 mode: file.mode,
             };
-            observed.files.insert(file.path.clone(), Probe::Seen(seen));
+            observed
+                .host
+                .files
+                .insert(file.path.clone(), Probe::Seen(seen));
         }
     }
     observed
@@ -94,7 +96,7 @@ fn control_planes_are_remembered_as_the_cluster_lists_them() {
     let desired = desired(true, &["10.0.2.15"]);
     let mut observed = running(&desired);
     assert_eq!(judged(&desired, &observed), Verdict::Settled);
-    observed.peers = Probe::Seen(
+    observed.kube.peers = Probe::Seen(
         [
             peer("w1", "10.0.2.30", false),
             peer("cp3", "10.0.2.17", true),
@@ -114,18 +116,16 @@ fn control_planes_are_remembered_as_the_cluster_lists_them() {
         leader: false,
         applied: Probe::Absent,
     };
-    observed.members = Probe::Seen(vec![joining]);
+    observed.etcd.members = Probe::Seen(vec![joining]);
     let told = words(&judged(&desired, &observed));
     assert_eq!(told, [format!("{all}, 10.0.2.18")]);
     // Nobody to ask is no news, but of the members: who is known stays so.
     for silent in [Probe::Absent, Probe::Unreadable("away".to_owned())] {
-        observed.peers = silent;
+        observed.kube.peers = silent;
         let told = words(&judged(&desired, &observed));
         assert_eq!(told, ["remember control planes 10.0.2.15, 10.0.2.18"]);
-        let no_members = Observed {
-            members: Probe::Absent,
-            ..observed.clone()
-        };
+        let mut no_members = observed.clone();
+        no_members.etcd.members = Probe::Absent;
         assert_eq!(judged(&desired, &no_members), Verdict::Settled);
     }
 }
@@ -178,19 +178,24 @@ fn what_runs_is_reloaded_and_never_restarted() {
     let units = running(&after);
     let balanced = "/etc/haproxy/haproxy.cfg".to_owned();
     observed
+        .host
         .files
-        .insert(balanced.clone(), units.files[&balanced].clone());
+        .insert(balanced.clone(), units.host.files[&balanced].clone());
     let unit = LOAD_BALANCER.to_owned();
     observed
+        .host
         .units
-        .insert(unit.clone(), units.units[&unit].clone());
+        .insert(unit.clone(), units.host.units[&unit].clone());
     let told = words(&judged(&after, &observed));
     let write = "write /etc/keepalived/keepalived.conf";
     assert_eq!(told, [write, &format!("reload {VIRTUAL_IP}")]);
 
     // In a new boot there is nothing to reload.
     let mut booted = running(&after);
-    booted.units.insert(unit, Probe::Seen(UnitSeen::default()));
+    booted
+        .host
+        .units
+        .insert(unit, Probe::Seen(UnitSeen::default()));
     let told = words(&judged(&after, &booted));
     assert_eq!(told, [format!("restart {LOAD_BALANCER}")]);
 }
@@ -203,12 +208,12 @@ fn a_virtual_ip_that_is_not_wanted_any_more_is_let_go_before_its_files_are() {
     );
     let mut observed = running(&before);
     let plain = running(&after);
-    observed.units.extend(plain.units);
+    observed.host.units.extend(plain.host.units);
     let told = words(&judged(&after, &observed));
     assert_eq!(told[0], format!("stop {VIRTUAL_IP}"));
     assert!(told[1..].iter().all(|word| word.starts_with("remove ")));
 
-    observed.node_ip = Probe::Absent;
+    observed.host.node_ip = Probe::Absent;
     let verdict = judged(&after, &observed);
     assert!(matches!(verdict, Verdict::Blocked { .. }), "{verdict:?}");
 }
@@ -216,12 +221,11 @@ fn a_virtual_ip_that_is_not_wanted_any_more_is_let_go_before_its_files_are() {
 #[test]
 fn only_the_last_words_of_a_plan_touch_what_clients_use() {
     let desired = desired(true, &["10.0.2.15"]);
-    let observed = Observed {
-        node_ip: Probe::Seen(ip("10.0.2.15")),
-        ..running(&desired)
-    };
+    let mut observed = running(&desired);
+    observed.host.node_ip = Probe::Seen(ip("10.0.2.15"));
     let mut listed_elsewhere = observed.clone();
     listed_elsewhere
+        .host
         .files
         .remove("/etc/keepalived/keepalived.conf");
     let Verdict::Act { actions } = judged(&desired, &listed_elsewhere) else {

@@ -142,10 +142,8 @@ fn a_machine_without_data_finds_its_place() {
             "add etcd member own as a learner",
         ),
     ] {
-        let observed = Observed {
-            members: Probe::Seen(members(rows)),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.etcd.members = Probe::Seen(members(rows));
         let verdict = verdict(Stage::Etcd, &desired(None), &observed, 0).unwrap();
         let said = said(&verdict);
         assert!(said.starts_with(expected), "{rows:?}: {said}");
@@ -155,21 +153,17 @@ fn a_machine_without_data_finds_its_place() {
 #[test]
 fn an_old_order_to_bootstrap_begins_no_second_cluster() {
     let desired = desired(None);
-    let manifest = desired.etcd.as_ref().unwrap();
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..Observed::default()
-    };
+    let manifest = desired.etcd.start.as_ref().unwrap();
+    let mut observed = Observed::default();
+    observed.orders.bootstrap_ordered = true;
     let plan = |observed: &Observed| said(&verdict(Stage::Etcd, &desired, observed, 0).unwrap());
     assert_eq!(plan(&observed), format!("write {}", manifest.path));
     // Given days ago: whoever has begun since may only be starting, too.
     let late = |up: Duration| {
-        let observed = Observed {
-            bootstrap_since: 1000,
-            bootstrap_earlier: true,
-            up,
-            ..observed.clone()
-        };
+        let mut observed = observed.clone();
+        observed.orders.bootstrap_since = 1000;
+        observed.orders.bootstrap_earlier = true;
+        observed.host.up = up;
         said(
             &verdict(
                 Stage::Etcd,
@@ -185,7 +179,7 @@ fn an_old_order_to_bootstrap_begins_no_second_cluster() {
             .starts_with("this machine was told to bootstrap long ago")
     );
     assert_eq!(late(LISTENS), format!("write {}", manifest.path));
-    observed.begun_elsewhere = Some("cp2".to_owned());
+    observed.etcd.begun_elsewhere = Some("cp2".to_owned());
     let blocked = plan(&observed);
     let expected = "this machine was told to bootstrap the cluster, and cp2 has begun it meanwhile / \
                     machinectl etcd join -n own";
@@ -196,23 +190,21 @@ fn an_old_order_to_bootstrap_begins_no_second_cluster() {
         mode: manifest.mode,
     };
     let there = (manifest.path.clone(), Probe::Seen(seen));
-    observed.files = [there].into();
+    observed.host.files = [there].into();
     assert_eq!(plan(&observed), format!("remove {}", manifest.path));
     // Called off at the last moment.
-    observed.bootstrap_ordered = false;
+    observed.orders.bootstrap_ordered = false;
     assert_eq!(plan(&observed), format!("remove {}", manifest.path));
     // What has begun is what it is.
-    observed.etcd_data = Probe::Seen(());
+    observed.etcd.data = Probe::Seen(());
     assert_eq!(plan(&observed), "Settled");
 }
 
 #[test]
 fn alarms_of_who_is_gone_are_taken_back() {
-    let observed = Observed {
-        members: Probe::Seen(members(&["a cp1 a 100", "b own own 100"])),
-        alarms_left: vec![(MemberId(7), "NOSPACE".to_owned())],
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.etcd.members = Probe::Seen(members(&["a cp1 a 100", "b own own 100"]));
+    observed.etcd.alarms_left = vec![(MemberId(7), "NOSPACE".to_owned())];
     let verdict = verdict(Stage::Members, &desired(None), &observed, 0).unwrap();
     let expected = "take back alarm NOSPACE of 7: it is no member any more";
     assert_eq!(said(&verdict), expected);
@@ -223,7 +215,7 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
     let added = members(&["a cp1 a 100", "b _ own l-"]);
     let joined = Membership::of(&added, MemberId(0xb), "own", false).added_in("now");
     let desired = desired(Some(&joined));
-    let manifest = desired.etcd.clone().unwrap();
+    let manifest = desired.etcd.start.clone().unwrap();
     let told = format!("--initial-cluster=cp1=https://a:2380,own={OWN}");
     assert!(manifest.content.expose().contains(&told));
     assert!(
@@ -238,12 +230,10 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
     };
     let there = Probe::Seen(seen);
     for boot in ["before", ""] {
-        let observed = Observed {
-            boot: boot.to_owned(),
-            membership: Probe::Seen(joined.clone()),
-            members: Probe::Seen(added.clone()),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.host.boot = boot.to_owned();
+        observed.etcd.membership = Probe::Seen(joined.clone());
+        observed.etcd.members = Probe::Seen(added.clone());
         let said = said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap());
         let expected =
             "remove etcd member https://192.0.2.9:2380 (b): it was added in another boot";
@@ -319,14 +309,12 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
         } else {
             Probe::Absent
         };
-        let observed = Observed {
-            etcd_data: if data { Probe::Seen(()) } else { Probe::Absent },
-            boot: "now".to_owned(),
-            membership: Probe::Seen(joined.clone()),
-            members: Probe::Seen(members(rows)),
-            files: [(manifest.path.clone(), file)].into(),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.etcd.data = if data { Probe::Seen(()) } else { Probe::Absent };
+        observed.host.boot = "now".to_owned();
+        observed.etcd.membership = Probe::Seen(joined.clone());
+        observed.etcd.members = Probe::Seen(members(rows));
+        observed.host.files = [(manifest.path.clone(), file)].into();
         let verdict = verdict(Stage::Etcd, &desired, &observed, 0).unwrap();
         if let Verdict::Act { actions } = &verdict
             && let [Action::KeepMembership { membership }] = actions.as_slice()
@@ -342,10 +330,10 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
 #[test]
 fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
     let desired = desired(None);
-    let [first, begun] = desired.etcd_begun.as_slice() else {
-        panic!("{:?}", desired.etcd_begun)
+    let [first, begun] = desired.etcd.begun.as_slice() else {
+        panic!("{:?}", desired.etcd.begun)
     };
-    assert_eq!(Some(first), desired.etcd.as_ref());
+    assert_eq!(Some(first), desired.etcd.start.as_ref());
     let text = begun.content.expose();
     assert!(text.contains("--initial-cluster-state=existing"));
     assert!(text.contains(&format!("--initial-cluster=own={OWN}\n")));
@@ -399,15 +387,13 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
             "remember etcd member a as a voter",
         ),
     ] {
-        let observed = Observed {
-            etcd_data: Probe::Seen(()),
-            members: match rows {
-                [] => Probe::Unreadable("it does not serve yet".to_owned()),
-                rows => Probe::Seen(members(rows)),
-            },
-            files: [(first.path.clone(), file)].into(),
-            ..Observed::default()
+        let mut observed = Observed::default();
+        observed.etcd.data = Probe::Seen(());
+        observed.etcd.members = match rows {
+            [] => Probe::Unreadable("it does not serve yet".to_owned()),
+            rows => Probe::Seen(members(rows)),
         };
+        observed.host.files = [(first.path.clone(), file)].into();
         let verdict = verdict(Stage::Etcd, &desired, &observed, 0).unwrap();
         let said = said(&verdict);
         assert!(said.starts_with(expected), "{rows:?}: {said}");
@@ -418,13 +404,11 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
         }
     }
     let joined = Membership::of(&members(&three), MemberId(0xa), "own", true);
-    let observed = Observed {
-        etcd_data: Probe::Seen(()),
-        membership: Probe::Seen(joined),
-        members: Probe::Seen(members(&three)),
-        files: [(first.path.clone(), seen("other".to_owned()))].into(),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.etcd.data = Probe::Seen(());
+    observed.etcd.membership = Probe::Seen(joined);
+    observed.etcd.members = Probe::Seen(members(&three));
+    observed.host.files = [(first.path.clone(), seen("other".to_owned()))].into();
     let verdict = verdict(Stage::Etcd, &desired, &observed, 0).unwrap();
     let refused = "etcd is not restarted with what is new: without own only 1 of etcd's 3 voters";
     assert!(said(&verdict).contains(refused), "{}", said(&verdict));
@@ -445,10 +429,8 @@ fn another_machines_learner_is_helped_by_whoever_has_a_vote() {
         // Its own is the stage before's.
         (&["a cp1 a 100", "b own own l95"], "Settled"),
     ] {
-        let observed = Observed {
-            members: Probe::Seen(members(rows)),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.etcd.members = Probe::Seen(members(rows));
         let verdict = verdict(Stage::Members, &desired(None), &observed, 0).unwrap();
         let said = said(&verdict);
         assert!(said.starts_with(expected), "{rows:?}: {said}");
@@ -461,18 +443,16 @@ fn a_member_that_was_added_twice_is_known_by_its_name_and_address() {
     let remembered = |voter| Membership::of(&added, MemberId(0xb), "own", voter);
     let says = |joined: Membership, rows: &[&str]| {
         let desired = desired(Some(&joined));
-        let manifest = desired.etcd.as_ref().unwrap();
+        let manifest = desired.etcd.start.as_ref().unwrap();
         let there = crate::observed::FileSeen {
             digest: manifest.digest(),
             mode: manifest.mode,
         };
-        let observed = Observed {
-            files: [(manifest.path.clone(), Probe::Seen(there))].into(),
-            etcd_data: Probe::Seen(()),
-            membership: Probe::Seen(joined),
-            members: Probe::Seen(members(rows)),
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.host.files = [(manifest.path.clone(), Probe::Seen(there))].into();
+        observed.etcd.data = Probe::Seen(());
+        observed.etcd.membership = Probe::Seen(joined);
+        observed.etcd.members = Probe::Seen(members(rows));
         said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap())
     };
     for (state, expected) in [("90", "as a voter"), ("l90", "as a learner")] {

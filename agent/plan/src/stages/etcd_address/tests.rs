@@ -37,7 +37,7 @@ fn told(address: &str, voter: Option<bool>, file: File, rows: &[&str]) -> String
     let listed = members(rows);
     let joined = voter.map(|voter| Membership::of(&listed, MemberId(0xa), "own", voter));
     let desired = desired_at(address, joined.as_ref());
-    let right = desired.etcd_begun.last().unwrap();
+    let right = desired.etcd.begun.last().unwrap();
     let digest = match file {
         Right => right.digest(),
         _ => "other".to_owned(),
@@ -50,19 +50,17 @@ fn told(address: &str, voter: Option<bool>, file: File, rows: &[&str]) -> String
         No => Probe::Absent,
         _ => seen,
     };
-    let observed = Observed {
-        etcd_data: Probe::Seen(()),
-        boot: "now".to_owned(),
-        membership: joined.map_or(Probe::Absent, Probe::Seen),
-        members: Probe::Seen(listed),
-        maintenance_lock: Probe::Seen(maintenance_lock(0xa)),
-        member_at_old_address: matches!(file, Changed),
-        addresses: ["192.0.2.5", "192.0.2.9"]
-            .map(|ip| ip.parse().unwrap())
-            .into(),
-        files: [(right.path.clone(), seen)].into(),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.etcd.data = Probe::Seen(());
+    observed.host.boot = "now".to_owned();
+    observed.etcd.membership = joined.map_or(Probe::Absent, Probe::Seen);
+    observed.etcd.members = Probe::Seen(listed);
+    observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(0xa));
+    observed.etcd.member_at_old_address = matches!(file, Changed);
+    observed.host.addresses = ["192.0.2.5", "192.0.2.9"]
+        .map(|ip| ip.parse().unwrap())
+        .into();
+    observed.host.files = [(right.path.clone(), seen)].into();
     said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap())
 }
 
@@ -178,21 +176,19 @@ fn one_that_the_others_do_not_find_waits_for_nobody() {
         let listed = rows(own, third);
         let joined = Membership::of(&listed, MemberId(0xa), "own", true);
         let desired = desired_at(HERE, Some(&joined));
-        let right = desired.etcd_begun.last().unwrap();
+        let right = desired.etcd.begun.last().unwrap();
         let seen = FileSeen {
             digest: "other".to_owned(),
             mode: right.mode,
         };
-        let observed = Observed {
-            etcd_data: Probe::Seen(()),
-            membership: Probe::Seen(joined),
-            members: Probe::Seen(listed),
-            maintenance_lock: Probe::Seen(maintenance_lock(0xc)),
-            files: [(right.path.clone(), Probe::Seen(seen))].into(),
-            addresses: vec![address.parse().unwrap()],
-            member_at_old_address: astray,
-            ..Observed::default()
-        };
+        let mut observed = Observed::default();
+        observed.etcd.data = Probe::Seen(());
+        observed.etcd.membership = Probe::Seen(joined);
+        observed.etcd.members = Probe::Seen(listed);
+        observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(0xc));
+        observed.host.files = [(right.path.clone(), Probe::Seen(seen))].into();
+        observed.host.addresses = vec![address.parse().unwrap()];
+        observed.etcd.member_at_old_address = astray;
         let said = said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap());
         assert!(
             said.starts_with(expected),
@@ -207,17 +203,15 @@ fn who_is_where_a_machine_was_says_nothing_of_its_data() {
     let joined = Membership::of(&listed, MemberId(0xa), "own", true);
     listed[0].applied = Probe::Absent;
     let desired = desired_at(HERE, Some(&joined));
-    let mut observed = Observed {
-        etcd_data: Probe::Seen(()),
-        membership: Probe::Seen(joined),
-        members: Probe::Seen(listed.clone()),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.etcd.data = Probe::Seen(());
+    observed.etcd.membership = Probe::Seen(joined);
+    observed.etcd.members = Probe::Seen(listed.clone());
     let now = |observed: &Observed| said(&verdict(Stage::Etcd, &desired, observed, 0).unwrap());
     assert!(now(&observed).starts_with("list etcd member own (a)"));
     // Where another one is, it does.
     (listed[0].applied, listed[1].applied) = (Probe::Seen(1), Probe::Absent);
-    observed.members = Probe::Seen(listed);
+    observed.etcd.members = Probe::Seen(listed);
     assert!(now(&observed).starts_with("at the address of member cp2 is one of another cluster"));
 }
 
@@ -241,12 +235,10 @@ fn a_learner_is_never_listed_elsewhere() {
     let listed = members(&["a _ old l-", "b cp2 b 100"]);
     let joined = Membership::of(&listed, MemberId(0xa), "own", false).added_in("now");
     let desired = desired_at(HERE, Some(&joined));
-    let observed = Observed {
-        boot: "now".to_owned(),
-        membership: Probe::Seen(joined),
-        members: Probe::Seen(listed),
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.host.boot = "now".to_owned();
+    observed.etcd.membership = Probe::Seen(joined);
+    observed.etcd.members = Probe::Seen(listed);
     assert_eq!(
         said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap()),
         "remove etcd member https://old:2380 (a): this machine has another address by now"

@@ -11,7 +11,7 @@ fn with_an_external_etcd_only_the_first_api_server_waits_for_the_order() {
     let secrets = bundle.secrets.unwrap();
     let facts = HostFacts::at("192.0.2.9".parse().unwrap());
     let desired = Desired::new(&bundle.config, &secrets, &facts, None, None);
-    assert!(desired.etcd.is_none() && desired.etcd_begun.is_empty());
+    assert!(desired.etcd.start.is_none() && desired.etcd.begun.is_empty());
     assert!(
         desired
             .leaves
@@ -35,18 +35,12 @@ fn with_an_external_etcd_only_the_first_api_server_waits_for_the_order() {
         panic!("an API server would make a cluster nobody ordered")
     };
     assert!(next_step.unwrap().starts_with("machinectl bootstrap"));
-    let answered = Observed {
-        endpoint: Probe::Seen(()),
-        ..Observed::default()
-    };
-    let ordered = Observed {
-        bootstrap_ordered: true,
-        ..Observed::default()
-    };
-    let begun = Observed {
-        files: [(api_server.path.clone(), Probe::Unreadable(String::new()))].into(),
-        ..Observed::default()
-    };
+    let mut answered = Observed::default();
+    answered.kube.endpoint = Probe::Seen(());
+    let mut ordered = Observed::default();
+    ordered.orders.bootstrap_ordered = true;
+    let mut begun = Observed::default();
+    begun.host.files = [(api_server.path.clone(), Probe::Unreadable(String::new()))].into();
     for observed in [&answered, &ordered, &begun] {
         assert_eq!(etcd(&desired, observed), Verdict::Settled);
     }

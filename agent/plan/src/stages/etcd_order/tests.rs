@@ -35,7 +35,7 @@ fn order(verb: EtcdVerb, done: bool) -> EtcdOrder {
 
 /// A machine on which all of the control plane runs.
 fn running(desired: &Desired, order: EtcdOrder) -> Observed {
-    let files = desired.etcd.iter();
+    let files = desired.etcd.start.iter();
     let files = files.chain(&desired.api_server).chain(&desired.controllers);
     let seen = |file: &RenderedFile| {
         let seen = FileSeen {
@@ -44,14 +44,13 @@ fn running(desired: &Desired, order: EtcdOrder) -> Observed {
         };
         (file.path.clone(), Probe::Seen(seen))
     };
-    Observed {
-        etcd_order: Probe::Seen(order),
-        files: files.map(seen).collect(),
-        etcd_data: Probe::Seen(()),
-        etcd_runs: Probe::Seen(()),
-        api_server: Probe::Seen(()),
-        ..Observed::default()
-    }
+    let mut observed = Observed::default();
+    observed.orders.etcd = Probe::Seen(order);
+    observed.host.files = files.map(seen).collect();
+    observed.etcd.data = Probe::Seen(());
+    observed.orders.etcd_runs = Probe::Seen(());
+    observed.kube.api_server = Probe::Seen(());
+    observed
 }
 
 fn said(observed: &Observed) -> String {
@@ -80,13 +79,12 @@ fn locked_by(seen: &Observed, member: u64) -> Observed {
         since: 0,
         order: None,
     };
-    Observed {
-        maintenance_lock: Probe::Seen(LockSeen {
-            maintenance_lock,
-            revision: 7,
-        }),
-        ..seen.clone()
-    }
+    let mut observed = seen.clone();
+    observed.etcd.maintenance_lock = Probe::Seen(LockSeen {
+        maintenance_lock,
+        revision: 7,
+    });
+    observed
 }
 
 /// What the actions that were said leave behind.
@@ -97,20 +95,20 @@ fn done(observed: &mut Observed) {
     for action in actions {
         match action {
             Action::RemoveFile { path } => {
-                observed.files.insert(path, Probe::Absent);
+                observed.host.files.insert(path, Probe::Absent);
             }
-            Action::RestoreEtcd { .. } => observed.restored = Restored::Whole,
+            Action::RestoreEtcd { .. } => observed.orders.restored = Restored::Whole,
             Action::PlaceEtcd { .. } => {
-                observed.restored = Restored::InPlace;
-                observed.membership = Probe::Absent;
-                observed.etcd_data = Probe::Seen(());
+                observed.orders.restored = Restored::InPlace;
+                observed.etcd.membership = Probe::Absent;
+                observed.etcd.data = Probe::Seen(());
             }
             Action::SetEtcdAside { .. } => {
-                observed.membership = Probe::Absent;
-                observed.etcd_data = Probe::Absent;
+                observed.etcd.membership = Probe::Absent;
+                observed.etcd.data = Probe::Absent;
             }
             Action::FinishEtcdOrder { .. } => {
-                if let Probe::Seen(order) = &mut observed.etcd_order {
+                if let Probe::Seen(order) = &mut observed.orders.etcd {
                     order.done = true;
                 }
             }
@@ -135,13 +133,13 @@ fn a_recovery_stops_all_makes_the_new_beside_the_old_and_begins_anew() {
         said(&seen),
         "waits until the API server here has stopped / "
     );
-    seen.api_server = Probe::Absent;
+    seen.kube.api_server = Probe::Absent;
     assert_eq!(said(&seen), "remove /etc/kubernetes/manifests/etcd.yaml");
     done(&mut seen);
     assert_eq!(said(&seen), "waits until etcd here has stopped / ");
-    seen.etcd_runs = Probe::Unreadable("no".to_owned());
+    seen.orders.etcd_runs = Probe::Unreadable("no".to_owned());
     assert!(said(&seen).starts_with("cannot tell whether etcd here has stopped: no"));
-    seen.etcd_runs = Probe::Absent;
+    seen.orders.etcd_runs = Probe::Absent;
     assert_eq!(
         said(&seen),
         "restore etcd member own from a snapshot (recover-7)"
@@ -152,10 +150,8 @@ fn a_recovery_stops_all_makes_the_new_beside_the_old_and_begins_anew() {
         "put what was restored in the place of etcd's data (recover-7), finish recover-7"
     );
     // Cut short between the two.
-    let cut = Observed {
-        restored: Restored::InPlace,
-        ..seen.clone()
-    };
+    let mut cut = seen.clone();
+    cut.orders.restored = Restored::InPlace;
     assert_eq!(said(&cut), "finish recover-7");
     done(&mut seen);
     // From here on it is any member with data.
@@ -185,41 +181,37 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
     let mut seen = running(&desired(), order(EtcdVerb::Leave, false));
     assert!(said(&seen).starts_with("leaves etcd when a member with a vote is known"));
     // Nothing of it is left, and a bootstrap was ordered since: nobody is to be asked.
-    let gone = Observed {
-        etcd_order: seen.etcd_order.clone(),
-        bootstrap_ordered: true,
-        ..Observed::default()
-    };
+    let mut gone = Observed::default();
+    gone.orders.etcd = seen.orders.etcd.clone();
+    gone.orders.bootstrap_ordered = true;
     assert_eq!(
         said(&gone),
         "set etcd's data aside (leave-7), finish leave-7"
     );
-    let silent = Observed {
-        bootstrap_ordered: false,
-        ..gone
-    };
+    let mut silent = gone;
+    silent.orders.bootstrap_ordered = false;
     assert!(said(&silent).starts_with("leaves etcd when a member with a vote is known"));
-    seen.members = Probe::Unreadable("no quorum".to_owned());
+    seen.etcd.members = Probe::Unreadable("no quorum".to_owned());
     assert!(said(&seen).starts_with("leaves etcd when a member with a vote answers: no quorum"));
     // After a power cut: of two voters the other cannot let it go alone.
-    let path = desired().etcd.unwrap().path;
-    let manifest = seen.files.insert(path.clone(), Probe::Absent);
+    let path = desired().etcd.start.unwrap().path;
+    let manifest = seen.host.files.insert(path.clone(), Probe::Absent);
     assert_eq!(said(&seen), "write /etc/kubernetes/manifests/etcd.yaml");
     // Its manifest may name an address that the machine has no more: etcd cannot begin by that.
     let other = FileSeen {
         digest: "other".to_owned(),
         mode: 0o600,
     };
-    seen.files.insert(path.clone(), Probe::Seen(other));
+    seen.host.files.insert(path.clone(), Probe::Seen(other));
     assert_eq!(said(&seen), "write /etc/kubernetes/manifests/etcd.yaml");
-    seen.files.insert(path, manifest.unwrap());
+    seen.host.files.insert(path, manifest.unwrap());
     let joined = Membership::of(&three(true), MemberId(1), "own", true);
-    seen.membership = Probe::Seen(joined);
-    seen.members = Probe::Seen(three(false));
+    seen.etcd.membership = Probe::Seen(joined);
+    seen.etcd.members = Probe::Seen(three(false));
     assert!(
         said(&seen).starts_with("cannot leave etcd: without own there are 2 voters of which 1")
     );
-    seen.members = Probe::Seen(three(true));
+    seen.etcd.members = Probe::Seen(three(true));
     let take = verdict(Stage::Etcd, &desired(), &seen, 0).unwrap();
     let Verdict::Act { actions } = take else {
         panic!("{take:?}")
@@ -238,12 +230,13 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
     let other = locked_by(&seen, 2);
     assert!(said(&other).starts_with("cannot leave etcd yet: cp2 has the turn"));
     let mut off = other.clone();
-    off.files
-        .insert(desired().etcd.unwrap().path, Probe::Absent);
+    off.host
+        .files
+        .insert(desired().etcd.start.unwrap().path, Probe::Absent);
     assert_eq!(said(&off), "write /etc/kubernetes/manifests/etcd.yaml");
-    off.etcd_data = Probe::Absent;
+    off.etcd.data = Probe::Absent;
     assert_eq!(said(&off), "take etcd member own (1) out, by order");
-    seen.maintenance_lock = Probe::Seen(LockSeen {
+    seen.etcd.maintenance_lock = Probe::Seen(LockSeen {
         maintenance_lock: maintenance_lock.clone(),
         revision: 7,
     });
@@ -251,9 +244,9 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
         said(&seen),
         "keep the turn, to leave etcd, take etcd member own (1) out, by order"
     );
-    seen.members = Probe::Seen(three(true).split_off(1));
+    seen.etcd.members = Probe::Seen(three(true).split_off(1));
     done(&mut seen);
-    (seen.api_server, seen.etcd_runs) = (Probe::Absent, Probe::Absent);
+    (seen.kube.api_server, seen.orders.etcd_runs) = (Probe::Absent, Probe::Absent);
     done(&mut seen);
     assert_eq!(
         said(&seen),
@@ -271,16 +264,16 @@ fn a_machine_that_discards_its_data_joins_anew() {
     let mut seen = running(&desired(), order(EtcdVerb::Discard, false));
     for _ in 0..2 {
         done(&mut seen);
-        (seen.api_server, seen.etcd_runs) = (Probe::Absent, Probe::Absent);
+        (seen.kube.api_server, seen.orders.etcd_runs) = (Probe::Absent, Probe::Absent);
     }
     // Who founded the cluster, and was away before it could note that: it must not found another.
     let aside = "set etcd's data aside (discard-7), finish discard-7";
     assert_eq!(said(&seen), aside);
-    seen.bootstrap_ordered = true;
+    seen.orders.bootstrap_ordered = true;
     assert_eq!(said(&seen), format!("finish bootstrap order, {aside}"));
-    seen.bootstrap_ordered = false;
+    seen.orders.bootstrap_ordered = false;
     done(&mut seen);
-    seen.members = Probe::Seen(vec![Member {
+    seen.etcd.members = Probe::Seen(vec![Member {
         id: MemberId(2),
         name: "cp2".to_owned(),
         peer_urls: vec!["https://b:2380".to_owned()],
@@ -289,7 +282,7 @@ fn a_machine_that_discards_its_data_joins_anew() {
         applied: Probe::Seen(9),
     }]);
     assert_eq!(said(&seen), "add etcd member own as a learner");
-    seen.etcd_order = Probe::Unreadable("damaged".to_owned());
+    seen.orders.etcd = Probe::Unreadable("damaged".to_owned());
     assert!(said(&seen).starts_with("cannot read what was ordered about etcd: damaged"));
 }
 
@@ -330,12 +323,10 @@ fn who_comes_back_from_before_a_recovery_is_told() {
         ),
     ] {
         for voter in [true, false] {
-            let seen = Observed {
-                etcd_data: Probe::Seen(()),
-                membership: joined(voter),
-                members: Probe::Seen(members.clone()),
-                ..Observed::default()
-            };
+            let mut seen = Observed::default();
+            seen.etcd.data = Probe::Seen(());
+            seen.etcd.membership = joined(voter);
+            seen.etcd.members = Probe::Seen(members.clone());
             let said = said(&seen);
             match expected {
                 Some(words) => assert!(said.starts_with(words) && said.contains(next), "{said}"),
@@ -355,7 +346,7 @@ fn a_recovery_of_an_earlier_boot_listens_for_the_others_first() {
             ..order(EtcdVerb::Recover(Source::Data), false)
         };
         let mut seen = running(&desired, order);
-        (seen.up, seen.boot) = (up, boot.to_owned());
+        (seen.host.up, seen.host.boot) = (up, boot.to_owned());
         match verdict(Stage::Etcd, &desired, &seen, 0).unwrap() {
             Verdict::Blocked { next_step, .. } => next_step.unwrap(),
             Verdict::Act { actions } => actions[0].to_string(),

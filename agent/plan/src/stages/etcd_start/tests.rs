@@ -47,12 +47,11 @@ fn seen(file: &RenderedFile, unit: UnitSeen) -> Observed {
         digest: file.digest(),
         mode: file.mode,
     };
-    Observed {
-        boot: "now".to_owned(),
-        files: [(file.path.clone(), Probe::Seen(there))].into(),
-        units: [(ETCD.to_owned(), Probe::Seen(unit))].into(),
-        ..Observed::default()
-    }
+    let mut observed = Observed::default();
+    observed.host.boot = "now".to_owned();
+    observed.host.files = [(file.path.clone(), Probe::Seen(there))].into();
+    observed.host.units = [(ETCD.to_owned(), Probe::Seen(unit))].into();
+    observed
 }
 
 fn said(desired: &Desired, observed: &Observed) -> String {
@@ -96,8 +95,8 @@ fn a_unit_gets_the_pods_arguments() {
     let joined = Membership::of(&added, MemberId(0), "own", false);
     for joined in [None, Some(&joined)] {
         let (pod, unit) = (desired("pod", joined), desired("unit", joined));
-        let manifests = pod.etcd.iter().chain(&pod.etcd_begun);
-        let told = unit.etcd.iter().chain(&unit.etcd_begun);
+        let manifests = pod.etcd.start.iter().chain(&pod.etcd.begun);
+        let told = unit.etcd.start.iter().chain(&unit.etcd.begun);
         assert_eq!(told.clone().count(), 3);
         for (manifest, told) in manifests.zip(told) {
             let manifest = manifest.content.expose();
@@ -122,12 +121,13 @@ fn a_unit_gets_the_pods_arguments() {
 #[test]
 fn by_order_it_begins_and_is_seen_to_until_it_runs() {
     let desired = desired("unit", None);
-    let file = desired.etcd.clone().unwrap();
+    let file = desired.etcd.start.clone().unwrap();
     let inputs = unit(&desired, &file).inputs;
     let inputs = Some(inputs.as_str());
-    let never = |unit| Observed {
-        files: [(file.path.clone(), Probe::Absent)].into(),
-        ..seen(&file, unit)
+    let never = |unit| {
+        let mut observed = seen(&file, unit);
+        observed.host.files = [(file.path.clone(), Probe::Absent)].into();
+        observed
     };
     for (observed, expected) in [
         (never(state("inactive", "dead", None)), NEW),
@@ -151,17 +151,13 @@ fn by_order_it_begins_and_is_seen_to_until_it_runs() {
             "start etcd.service",
         ),
     ] {
-        let ordered = Observed {
-            bootstrap_ordered: true,
-            ..observed
-        };
+        let mut ordered = observed;
+        ordered.orders.bootstrap_ordered = true;
         let said = said(&desired, &ordered);
         assert!(said.starts_with(expected), "{expected}: {said}");
     }
-    let without = Observed {
-        bootstrap_ordered: true,
-        ..Observed::default()
-    };
+    let mut without = Observed::default();
+    without.orders.bootstrap_ordered = true;
     assert_eq!(
         said(&desired, &without),
         "systemd knows no unit etcd.service"
@@ -176,7 +172,7 @@ fn one_that_was_added_begins_in_that_boot_only() {
     let added = voters(&[false, true]);
     let joined = Membership::of(&added, MemberId(0), "own", false).added_in("now");
     let desired = desired("unit", Some(&joined));
-    let file = desired.etcd.clone().unwrap();
+    let file = desired.etcd.start.clone().unwrap();
     let inputs = unit(&desired, &file).inputs;
     let mut list = added.clone();
     list[0].name.clear();
@@ -213,13 +209,11 @@ fn one_that_was_added_begins_in_that_boot_only() {
             "etcd.service is auto-restart",
         ),
     ] {
-        let observed = Observed {
-            boot: boot.to_owned(),
-            etcd_data: data,
-            membership: Probe::Seen(joined.clone()),
-            members: Probe::Seen(list.clone()),
-            ..seen(&file, unit)
-        };
+        let mut observed = seen(&file, unit);
+        observed.host.boot = boot.to_owned();
+        observed.etcd.data = data;
+        observed.etcd.membership = Probe::Seen(joined.clone());
+        observed.etcd.members = Probe::Seen(list.clone());
         let said = said(&desired, &observed);
         assert!(said.starts_with(expected), "{expected}: {said}");
     }
@@ -228,20 +222,20 @@ fn one_that_was_added_begins_in_that_boot_only() {
 #[test]
 fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
     let desired = desired("unit", None);
-    let begun = desired.etcd_begun.last().unwrap();
+    let begun = desired.etcd.begun.last().unwrap();
     let other = RenderedFile::private(begun.path.clone(), "other");
     let right = unit(&desired, begun).inputs;
     let three = |answer: [bool; 3]| Probe::Seen(voters(&answer));
-    let member = |members: Probe<Vec<Member>>, observed: Observed| Observed {
-        etcd_data: Probe::Seen(()),
-        membership: Probe::Seen(Membership::of(
+    let member = |members: Probe<Vec<Member>>, mut observed: Observed| {
+        observed.etcd.data = Probe::Seen(());
+        observed.etcd.membership = Probe::Seen(Membership::of(
             &voters(&[true; 3]),
             MemberId(0),
             "own",
             true,
-        )),
-        members,
-        ..observed
+        ));
+        observed.etcd.members = members;
+        observed
     };
     let runs = |inputs| state("active", "running", inputs);
     let maintenance_lock = |member| LockSeen {
@@ -312,14 +306,14 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
         ),
     ] {
         let mut observed = member(members, seen(file, unit));
-        observed.maintenance_lock = Probe::Seen(maintenance_lock(0));
+        observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(0));
         let its = said(&desired, &observed);
         let does = its.strip_prefix("keep the turn, to restart etcd, ");
         assert_eq!(does.is_some(), restarts, "{its}");
         let does = does.unwrap_or(&its);
         assert!(does.starts_with(expected), "{expected}: {its}");
         // In another's turn nothing restarts what runs; what does not run is started.
-        observed.maintenance_lock = Probe::Seen(maintenance_lock(1));
+        observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(1));
         let waits = said(&desired, &observed);
         match restarts {
             true => assert!(waits.contains("cp1 has the turn"), "{waits}"),
@@ -329,54 +323,52 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
     // A manager that does not answer is no reason to restart anything.
     let mut silent = member(three([true; 3]), seen(begun, UnitSeen::default()));
     let why = Probe::Unreadable("no answer".to_owned());
-    silent.units.insert(ETCD.to_owned(), why);
+    silent.host.units.insert(ETCD.to_owned(), why);
     assert_eq!(
         said(&desired, &silent),
         "cannot ask systemd about etcd.service: no answer"
     );
     // Nor not to remember who it is.
-    silent.membership = Probe::Absent;
+    silent.etcd.membership = Probe::Absent;
     assert_eq!(said(&desired, &silent), "remember etcd member 0 as a voter");
 }
 
-fn ordered(desired: &Desired, verb: EtcdVerb, observed: Observed) -> Observed {
+fn ordered(desired: &Desired, verb: EtcdVerb, mut observed: Observed) -> Observed {
     let gone = |file: &RenderedFile| (file.path.clone(), Probe::Absent);
     let pods = desired.api_server.iter().chain(&desired.controllers);
-    let mut files = observed.files.clone();
+    let mut files = observed.host.files.clone();
     files.extend(pods.map(gone));
-    Observed {
-        files,
-        etcd_data: Probe::Seen(()),
-        etcd_order: Probe::Seen(EtcdOrder {
-            version: EtcdOrder::VERSION,
-            id: format!("{}-7", verb.word()),
-            by: "alice".to_owned(),
-            ordered_ms: 7,
-            verb,
-            boot: observed.boot.clone(),
-            force: false,
-            done: false,
-        }),
-        ..observed
-    }
+    observed.host.files = files;
+    observed.etcd.data = Probe::Seen(());
+    observed.orders.etcd = Probe::Seen(EtcdOrder {
+        version: EtcdOrder::VERSION,
+        id: format!("{}-7", verb.word()),
+        by: "alice".to_owned(),
+        ordered_ms: 7,
+        verb,
+        boot: observed.host.boot.clone(),
+        force: false,
+        done: false,
+    });
+    observed
 }
 
 #[test]
 fn by_order_the_unit_stops_before_its_data_is_touched() {
     let desired = desired("unit", None);
-    let file = desired.etcd.clone().unwrap();
+    let file = desired.etcd.start.clone().unwrap();
     let inputs = unit(&desired, &file).inputs;
     let stop = "stop etcd.service, remove /etc/etcd/etcd.env";
-    let without = |observed: Observed| Observed {
-        files: [(file.path.clone(), Probe::Absent)].into(),
-        ..observed
+    let without = |mut observed: Observed| {
+        observed.host.files = [(file.path.clone(), Probe::Absent)].into();
+        observed
     };
     let runs = || seen(&file, state("active", "running", Some(&inputs)));
     let dead = || seen(&file, state("inactive", "dead", None));
     let silent = || {
         let mut silent = without(dead());
         let why = Probe::Unreadable("no answer".to_owned());
-        silent.units.insert(ETCD.to_owned(), why);
+        silent.host.units.insert(ETCD.to_owned(), why);
         silent
     };
     for (verb, end) in [
@@ -401,14 +393,12 @@ fn by_order_the_unit_stops_before_its_data_is_touched() {
             (without(dead()), true, "waits until etcd here has stopped"),
             (without(dead()), false, end),
         ] {
-            let observed = Observed {
-                etcd_runs: match locked {
-                    true => Probe::Seen(()),
-                    false => Probe::Absent,
-                },
-                restored: Restored::Nothing,
-                ..ordered(&desired, verb.clone(), observed)
+            let mut observed = ordered(&desired, verb.clone(), observed);
+            observed.orders.etcd_runs = match locked {
+                true => Probe::Seen(()),
+                false => Probe::Absent,
             };
+            observed.orders.restored = Restored::Nothing;
             let said = said(&desired, &observed);
             assert!(said.starts_with(expected), "{expected}: {said}");
         }
@@ -418,7 +408,7 @@ fn by_order_the_unit_stops_before_its_data_is_touched() {
 #[test]
 fn to_leave_after_a_power_cut_it_runs_once_more() {
     let desired = desired("unit", None);
-    let begun = desired.etcd_begun.last().unwrap();
+    let begun = desired.etcd.begun.last().unwrap();
     let other = RenderedFile::private(begun.path.clone(), "other");
     let inputs = unit(&desired, begun).inputs;
     for (file, unit, expected) in [
@@ -436,10 +426,8 @@ fn to_leave_after_a_power_cut_it_runs_once_more() {
             "leaves etcd when a member with a vote answers",
         ),
     ] {
-        let observed = Observed {
-            members: Probe::Unreadable("no quorum".to_owned()),
-            ..ordered(&desired, EtcdVerb::Leave, seen(file, unit))
-        };
+        let mut observed = ordered(&desired, EtcdVerb::Leave, seen(file, unit));
+        observed.etcd.members = Probe::Unreadable("no quorum".to_owned());
         let said = said(&desired, &observed);
         assert!(said.starts_with(expected), "{expected}: {said}");
     }
@@ -449,15 +437,15 @@ fn to_leave_after_a_power_cut_it_runs_once_more() {
 fn kubelet_runs_once_etcd_was_begun_in_either_form() {
     for run_as in ["pod", "unit"] {
         let desired = desired(run_as, None);
-        let file = desired.etcd.clone().unwrap();
+        let file = desired.etcd.start.clone().unwrap();
         let mut observed = seen(&file, state("activating", "auto-restart", None));
-        observed.units.insert(
+        observed.host.units.insert(
             "kubelet.service".to_owned(),
             Probe::Seen(UnitSeen::default()),
         );
         let kubelet = |observed: &Observed| verdict(Stage::Kubelet, &desired, observed, 0).unwrap();
         assert!(matches!(kubelet(&observed), Verdict::Act { .. }));
-        observed.files.insert(file.path, Probe::Absent);
+        observed.host.files.insert(file.path, Probe::Absent);
         let waits = Verdict::wait("there is no pod of the control plane to run yet");
         assert_eq!(kubelet(&observed), waits);
     }
@@ -468,40 +456,40 @@ fn kubelet_of_one_that_joins_runs_before_its_etcd_where_it_reaches_another() {
     let older = DOCUMENT.replace("v1.37.0", "v1.32.0");
     assert_ne!(older, DOCUMENT);
     let desired = desired_of(&older, "pod", None);
-    let file = desired.etcd.clone().unwrap();
+    let file = desired.etcd.start.clone().unwrap();
     let mut observed = seen(&file, UnitSeen::default());
     let kubelet = |observed: &Observed| verdict(Stage::Kubelet, &desired, observed, 0).unwrap();
     let waits = Verdict::wait("there is no pod of the control plane to run yet");
-    observed.files.insert(file.path, Probe::Absent);
-    observed.units.insert(
+    observed.host.files.insert(file.path, Probe::Absent);
+    observed.host.units.insert(
         "kubelet.service".to_owned(),
         Probe::Seen(UnitSeen::default()),
     );
 
     // Before that where others wait to be joined, and nobody has to decide whose the name is.
-    observed.etcd_data = Probe::Absent;
+    observed.etcd.data = Probe::Absent;
     for (row, runs) in [("b cp2 b l100", true), ("b own b 100", false)] {
-        observed.members = Probe::Seen(members(&["c cp3 c 100", row]));
+        observed.etcd.members = Probe::Seen(members(&["c cp3 c 100", row]));
         let acts = matches!(kubelet(&observed), Verdict::Act { .. });
         assert_eq!(acts, runs, "{row}");
     }
     // An API server that does not answer would be asked again too late.
-    observed.node = Probe::Unreadable("no answer yet".to_owned());
-    observed.members = Probe::Seen(members(&["c cp3 c 100"]));
+    observed.kube.node = Probe::Unreadable("no answer yet".to_owned());
+    observed.etcd.members = Probe::Seen(members(&["c cp3 c 100"]));
     assert_eq!(kubelet(&observed), waits);
     // Nor where a node of this name is at another machine's address.
-    observed.members = Probe::Seen(members(&["c cp3 c 100"]));
-    observed.addresses = vec!["192.0.2.9".parse().unwrap()];
+    observed.etcd.members = Probe::Seen(members(&["c cp3 c 100"]));
+    observed.host.addresses = vec!["192.0.2.9".parse().unwrap()];
     for (at, runs) in [("192.0.2.9", true), ("192.0.2.8", false)] {
         let mut node = NodeSeen::default();
         node.known_by.addresses.insert(at.parse().unwrap());
-        observed.node = Probe::Seen(node);
+        observed.kube.node = Probe::Seen(node);
         let acts = matches!(kubelet(&observed), Verdict::Act { .. });
         assert_eq!(acts, runs, "{at}");
     }
 
     // One that keeps to the API server beside it would ask in vain.
-    observed.node = Probe::Absent;
+    observed.kube.node = Probe::Absent;
     assert!(matches!(kubelet(&observed), Verdict::Act { .. }));
     let keeps = super::super::tests::desired_of(DOCUMENT);
     let judged = verdict(Stage::Kubelet, &keeps, &observed, 0).unwrap();

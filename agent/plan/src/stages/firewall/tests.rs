@@ -40,12 +40,11 @@ fn loaded(desired: &Desired) -> Observed {
         let (digest, mode) = (f.digest(), f.mode);
         (f.path.clone(), Probe::Seen(FileSeen { digest, mode }))
     };
-    Observed {
-        node_ip: Probe::Seen("10.0.2.15".parse().unwrap()),
-        units: [(FIREWALL.to_owned(), Probe::Seen(seen))].into(),
-        files: unit.files.iter().map(file).collect(),
-        ..Observed::default()
-    }
+    let mut observed = Observed::default();
+    observed.host.node_ip = Probe::Seen("10.0.2.15".parse().unwrap());
+    observed.host.units = [(FIREWALL.to_owned(), Probe::Seen(seen))].into();
+    observed.host.files = unit.files.iter().map(file).collect();
+    observed
 }
 
 fn judged(desired: &Desired, observed: &Observed) -> Vec<String> {
@@ -60,8 +59,9 @@ fn judged(desired: &Desired, observed: &Observed) -> Vec<String> {
 fn rules_are_written_and_loaded_and_then_replaced_while_they_hold() {
     let (alone, three) = (desired("", &[]), desired("", &["10.9.0.1", "10.9.0.2"]));
     let mut fresh = loaded(&alone);
-    fresh.files.clear();
+    fresh.host.files.clear();
     fresh
+        .host
         .units
         .insert(FIREWALL.to_owned(), Probe::Seen(UnitSeen::default()));
     let written = "write /etc/nftables.d/machined.nft";
@@ -74,7 +74,7 @@ fn rules_are_written_and_loaded_and_then_replaced_while_they_hold() {
     assert_eq!(changed, [written, "reload machined-firewall.service"]);
     // A file that is right says nothing of what the kernel has.
     let mut refused = loaded(&three);
-    refused.units = loaded(&alone).units;
+    refused.host.units = loaded(&alone).host.units;
     assert_eq!(
         judged(&three, &refused),
         ["reload machined-firewall.service"]
@@ -106,7 +106,7 @@ fn who_keeps_strangers_out_or_shares_etcd_learns_who_is_none() {
             pod_cidrs: Vec::new(),
             ..PeerSeen::default()
         };
-        observed.peers = Probe::Seen([other].into());
+        observed.kube.peers = Probe::Seen([other].into());
         let verdict = verdict(Stage::Endpoint, &desired, &observed, 0).unwrap();
         let own = (role == Role::ControlPlane).then_some("10.0.2.15");
         let addresses = own.into_iter().chain(["10.9.0.1"]);

@@ -17,10 +17,8 @@ fn an_interface_that_was_made_goes_before_the_file_that_makes_it() {
         network("active-backup"),
         desired_with(""),
     );
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&bonded)
-    };
+    let mut observed = fresh(&bonded);
+    observed.orders.bootstrap_ordered = true;
     let planned = |desired: &Desired, observed: &Observed| {
         let Some(Verdict::Act { actions }) = verdict(Stage::Host, desired, observed, 0) else {
             return Vec::new();

@@ -11,11 +11,10 @@ const SILENT: [&str; 3] = ["1 own own 90", "2 b b 90", "3 c c -"];
 
 /// Three voters, of which this machine's leads, and the virtual IP is here.
 fn both() -> Observed {
-    Observed {
-        holds_virtual_ip: true,
-        members: led(&ROWS, 0),
-        ..Observed::default()
-    }
+    let mut observed = Observed::default();
+    observed.host.holds_virtual_ip = true;
+    observed.etcd.members = led(&ROWS, 0);
+    observed
 }
 
 fn led(rows: &[&str], leader: usize) -> Probe<Vec<Member>> {
@@ -49,10 +48,8 @@ fn decided(observed: &Observed) -> Verdict {
 
 #[test]
 fn who_holds_the_address_does_not_lead() {
-    let gone = Observed {
-        maintenance_lock: lock_of(9),
-        ..both()
-    };
+    let mut gone = both();
+    gone.etcd.maintenance_lock = lock_of(9);
     // A turn of who is no member any more is nobody's.
     for observed in [both(), gone] {
         assert_eq!(
@@ -65,16 +62,16 @@ fn who_holds_the_address_does_not_lead() {
 #[test]
 fn nothing_is_handed_over_that_need_not_or_should_not_be() {
     let changes: [(&str, Change); 8] = [
-        ("another leads", |o| o.members = led(&ROWS, 1)),
-        ("one is silent", |o| o.members = led(&SILENT, 0)),
-        ("one is no quorum", |o| o.members = led(&ROWS[..2], 0)),
-        ("it is not here", |o| o.holds_virtual_ip = false),
-        ("it is too soon", |o| o.keeps_leadership = true),
-        ("it goes down", |o| o.going_down = true),
+        ("another leads", |o| o.etcd.members = led(&ROWS, 1)),
+        ("one is silent", |o| o.etcd.members = led(&SILENT, 0)),
+        ("one is no quorum", |o| o.etcd.members = led(&ROWS[..2], 0)),
+        ("it is not here", |o| o.host.holds_virtual_ip = false),
+        ("it is too soon", |o| o.etcd.keeps_leadership = true),
+        ("it goes down", |o| o.orders.going_down = true),
         ("who knows", |o| {
-            o.maintenance_lock = Probe::Unreadable(String::new())
+            o.etcd.maintenance_lock = Probe::Unreadable(String::new())
         }),
-        ("another is away", |o| o.maintenance_lock = lock_of(2)),
+        ("another is away", |o| o.etcd.maintenance_lock = lock_of(2)),
     ];
     for (why, change) in changes {
         let mut observed = both();
@@ -85,24 +82,24 @@ fn nothing_is_handed_over_that_need_not_or_should_not_be() {
 
 #[test]
 fn who_writes_slowly_does_not_lead() {
-    let slow = Observed {
-        holds_virtual_ip: false,
-        slow_writes: Some(SlowWrites {
-            slow: 30,
-            all: 300,
-            seconds: 60,
-        }),
-        ..both()
-    };
+    let mut slow = both();
+    slow.host.holds_virtual_ip = false;
+    slow.etcd.slow_writes = Some(SlowWrites {
+        slow: 30,
+        all: 300,
+        seconds: 60,
+    });
     assert_eq!(
         said(&decided(&slow)),
         "have etcd member own (1) hand over: its disk is too slow to lead"
     );
     let changes: [(&str, Change); 4] = [
-        ("another leads", |o| o.members = led(&ROWS, 1)),
-        ("it was tried lately", |o| o.leads_though_slow = true),
-        ("one is silent", |o| o.members = led(&SILENT, 0)),
-        ("two need each other", |o| o.members = led(&ROWS[..2], 0)),
+        ("another leads", |o| o.etcd.members = led(&ROWS, 1)),
+        ("it was tried lately", |o| o.etcd.leads_though_slow = true),
+        ("one is silent", |o| o.etcd.members = led(&SILENT, 0)),
+        ("two need each other", |o| {
+            o.etcd.members = led(&ROWS[..2], 0)
+        }),
     ];
     for (why, change) in changes {
         let mut observed = slow.clone();

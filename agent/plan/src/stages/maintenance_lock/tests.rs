@@ -58,7 +58,7 @@ fn maintenance_lock(member: u64, purpose: Purpose, ago: i64) -> Probe<LockSeen> 
 
 /// A machine of so many on which all runs as it should.
 fn well(desired: &Desired, count: u64) -> Observed {
-    let files = desired.etcd_begun.last().into_iter();
+    let files = desired.etcd.begun.last().into_iter();
     let files = files.chain(&desired.api_server).chain(&desired.controllers);
     let there = |file: &RenderedFile| {
         let seen = FileSeen {
@@ -68,15 +68,14 @@ fn well(desired: &Desired, count: u64) -> Observed {
         (file.path.clone(), Probe::Seen(seen))
     };
     let all = members(count);
-    Observed {
-        boot: "now".to_owned(),
-        files: files.map(there).collect(),
-        etcd_data: Probe::Seen(()),
-        membership: Probe::Seen(Membership::of(&all, MemberId(1), "own", true)),
-        members: Probe::Seen(all),
-        api_server: Probe::Seen(()),
-        ..Observed::default()
-    }
+    let mut observed = Observed::default();
+    observed.host.boot = "now".to_owned();
+    observed.host.files = files.map(there).collect();
+    observed.etcd.data = Probe::Seen(());
+    observed.etcd.membership = Probe::Seen(Membership::of(&all, MemberId(1), "own", true));
+    observed.etcd.members = Probe::Seen(all);
+    observed.kube.api_server = Probe::Seen(());
+    observed
 }
 
 /// What is there is by another document.
@@ -86,7 +85,7 @@ fn changed(observed: &mut Observed, file: Option<&RenderedFile>) {
         mode: 0o600,
     };
     let path = file.unwrap().path.clone();
-    observed.files.insert(path, Probe::Seen(seen));
+    observed.host.files.insert(path, Probe::Seen(seen));
 }
 
 fn said(stage: Stage, desired: &Desired, observed: &Observed) -> String {
@@ -108,11 +107,11 @@ fn said(stage: Stage, desired: &Desired, observed: &Observed) -> String {
 fn what_takes_a_machine_away_has_its_turn_first() {
     let desired = desired();
     let mut etcd = well(&desired, 3);
-    changed(&mut etcd, desired.etcd.as_ref());
+    changed(&mut etcd, desired.etcd.start.as_ref());
     let mut api = well(&desired, 3);
     changed(&mut api, desired.api_server.as_ref());
     let mut leave = well(&desired, 3);
-    leave.etcd_order = Probe::Seen(EtcdOrder {
+    leave.orders.etcd = Probe::Seen(EtcdOrder {
         version: EtcdOrder::VERSION,
         id: "leave-7".to_owned(),
         by: "alice".to_owned(),
@@ -146,11 +145,9 @@ fn what_takes_a_machine_away_has_its_turn_first() {
         ),
     ] {
         let says = |maintenance_lock, going_down| {
-            let observed = Observed {
-                maintenance_lock,
-                going_down,
-                ..observed.clone()
-            };
+            let mut observed = observed.clone();
+            observed.etcd.maintenance_lock = maintenance_lock;
+            observed.orders.going_down = going_down;
             said(stage, &desired, &observed)
         };
         assert_eq!(
@@ -188,9 +185,9 @@ fn what_takes_a_machine_away_has_its_turn_first() {
 fn a_turn_is_taken_over_only_as_it_was_seen_and_kept_from_now_on() {
     let desired = desired();
     let mut observed = well(&desired, 3);
-    changed(&mut observed, desired.etcd.as_ref());
+    changed(&mut observed, desired.etcd.start.as_ref());
     for (member, purpose) in [(1, Purpose::RestartEtcd), (9, Purpose::Reboot)] {
-        observed.maintenance_lock = maintenance_lock(member, purpose, 500);
+        observed.etcd.maintenance_lock = maintenance_lock(member, purpose, 500);
         let verdict = verdict(Stage::Etcd, &desired, &observed, NOW).unwrap();
         let Verdict::Act { actions } = verdict else {
             panic!("{verdict:?}")
@@ -201,7 +198,7 @@ fn a_turn_is_taken_over_only_as_it_was_seen_and_kept_from_now_on() {
                 boot: "now".to_owned(),
                 ..seen(1, Purpose::RestartEtcd, 0).maintenance_lock
             },
-            over: observed.maintenance_lock.seen().cloned(),
+            over: observed.etcd.maintenance_lock.seen().cloned(),
         };
         assert_eq!(actions[0], expected);
     }
@@ -211,7 +208,7 @@ fn a_turn_is_taken_over_only_as_it_was_seen_and_kept_from_now_on() {
 fn nobody_waits_who_takes_nothing_from_anybody() {
     let desired = desired();
     for (stage, file) in [
-        (Stage::Etcd, &desired.etcd),
+        (Stage::Etcd, &desired.etcd.start),
         (Stage::ControlPlane, &desired.api_server),
     ] {
         let path = &file.as_ref().unwrap().path;
@@ -223,17 +220,17 @@ fn nobody_waits_who_takes_nothing_from_anybody() {
         assert_eq!(said(stage, &desired, &alone), writes);
         // Not begun in this boot.
         let mut first = well(&desired, 3);
-        first.files.insert(path.clone(), Probe::Absent);
-        first.maintenance_lock = others.clone();
+        first.host.files.insert(path.clone(), Probe::Absent);
+        first.etcd.maintenance_lock = others.clone();
         assert_eq!(said(stage, &desired, &first), writes);
         // Without an answer of etcd: it may be this that mends it.
         let mut silent = well(&desired, 3);
         changed(&mut silent, file.as_ref());
-        silent.members = Probe::Unreadable("silent".to_owned());
-        silent.maintenance_lock = Probe::Unreadable("silent".to_owned());
+        silent.etcd.members = Probe::Unreadable("silent".to_owned());
+        silent.etcd.maintenance_lock = Probe::Unreadable("silent".to_owned());
         assert_eq!(said(stage, &desired, &silent), writes);
         // One look without an answer does not say that it is.
-        silent.quorum_recently_lost = true;
+        silent.etcd.quorum_recently_lost = true;
         let mut shared = desired.clone();
         shared.control_planes = ["192.0.2.9", "192.0.2.10"]
             .map(|ip| ip.parse().unwrap())
@@ -246,10 +243,10 @@ fn nobody_waits_who_takes_nothing_from_anybody() {
     // An API server that is not there; one that is only not ready may serve somebody.
     let mut down = well(&desired, 3);
     changed(&mut down, desired.api_server.as_ref());
-    down.maintenance_lock = maintenance_lock(2, Purpose::Reboot, 500);
-    down.api_server = Probe::Unreadable("slow".to_owned());
+    down.etcd.maintenance_lock = maintenance_lock(2, Purpose::Reboot, 500);
+    down.kube.api_server = Probe::Unreadable("slow".to_owned());
     assert!(said(Stage::ControlPlane, &desired, &down).contains("cp2 has the turn"));
-    down.api_server = Probe::Absent;
+    down.kube.api_server = Probe::Absent;
     assert!(said(Stage::ControlPlane, &desired, &down).starts_with("write"));
 }
 
@@ -258,9 +255,9 @@ fn who_was_heard_a_moment_ago_is_not_gone() {
     let mut observed = well(&desired(), 3);
     assert!(observed.heard_lately(MemberId(1)));
     assert!(!observed.heard_lately(MemberId(9)), "it is no member");
-    observed.members = Probe::Unreadable("silent".to_owned());
+    observed.etcd.members = Probe::Unreadable("silent".to_owned());
     assert!(!observed.heard_lately(MemberId(1)));
-    observed.quorum_recently_lost = true;
+    observed.etcd.quorum_recently_lost = true;
     assert!(observed.heard_lately(MemberId(1)));
     // Its own loss is nobody else's.
     assert!(!well(&desired(), 1).heard_lately(MemberId(1)));
@@ -270,7 +267,7 @@ fn who_was_heard_a_moment_ago_is_not_gone() {
         |member: &mut Member| member.applied = Probe::Absent,
     ] {
         let mut listed = well(&desired(), 3);
-        if let Probe::Seen(members) = &mut listed.members {
+        if let Probe::Seen(members) = &mut listed.etcd.members {
             change(&mut members[0]);
         }
         assert!(!listed.heard_lately(MemberId(1)));
@@ -305,12 +302,12 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
         (maintenance_lock(1, Purpose::Leave, 0), |_, _| {}, ended),
         (
             maintenance_lock(1, Purpose::Reboot, 0),
-            |_, seen| seen.going_down = true,
+            |_, seen| seen.orders.going_down = true,
             "this machine keeps its turn: it goes down / ",
         ),
         (
             maintenance_lock(1, Purpose::Reboot, 0),
-            |_, seen| seen.on_trial = true,
+            |_, seen| seen.host.on_trial = true,
             "this machine keeps its turn: it has yet to prove itself with what it was started with / ",
         ),
         // What answers may be the old process; a clock may jump.
@@ -331,7 +328,7 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
         ),
         (
             maintenance_lock(1, Purpose::Reboot, 500),
-            |_, seen| seen.api_server = Probe::Unreadable("slow".to_owned()),
+            |_, seen| seen.kube.api_server = Probe::Unreadable("slow".to_owned()),
             unwell,
         ),
         (
@@ -341,7 +338,7 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
         ),
         (
             maintenance_lock(1, Purpose::Reboot, 500),
-            |desired, seen| changed(seen, desired.etcd.as_ref()),
+            |desired, seen| changed(seen, desired.etcd.start.as_ref()),
             unwell,
         ),
         // The old processes answer, and kubelet ends with what is new.
@@ -352,7 +349,7 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
                     silent: true,
                     ..NodeSeen::default()
                 };
-                seen.node = Probe::Seen(silent);
+                seen.kube.node = Probe::Seen(silent);
             },
             deaf,
         ),
@@ -364,21 +361,21 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
                     ..UnitSeen::default()
                 };
                 let unit = "kubelet.service".to_owned();
-                seen.units.insert(unit, Probe::Seen(between));
+                seen.host.units.insert(unit, Probe::Seen(between));
             },
             deaf,
         ),
         (
             maintenance_lock(1, Purpose::Reboot, 500),
-            |_, seen| seen.node = Probe::Seen(NodeSeen::default()),
+            |_, seen| seen.kube.node = Probe::Seen(NodeSeen::default()),
             ended,
         ),
         // It has not begun, and who is missed may need the turn to come back.
         (
             maintenance_lock(1, Purpose::RestartEtcd, 60),
             |desired, seen| {
-                changed(seen, desired.etcd.as_ref());
-                if let Probe::Seen(members) = &mut seen.members {
+                changed(seen, desired.etcd.start.as_ref());
+                if let Probe::Seen(members) = &mut seen.etcd.members {
                     members[2].applied = Probe::Unreadable("silent".to_owned());
                 }
             },
@@ -387,7 +384,7 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
         (
             maintenance_lock(1, Purpose::Reboot, 500),
             |_, seen| {
-                if let Probe::Seen(members) = &mut seen.members {
+                if let Probe::Seen(members) = &mut seen.etcd.members {
                     members[0].applied = Probe::Unreadable("silent".to_owned());
                 }
             },
@@ -396,16 +393,16 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
     ];
     for (maintenance_lock, change, expected) in rows {
         let mut observed = well(&desired, 3);
-        observed.maintenance_lock = maintenance_lock;
+        observed.etcd.maintenance_lock = maintenance_lock;
         change(&desired, &mut observed);
         let said = said(Stage::MaintenanceLock, &desired, &observed);
-        assert_eq!(said, expected, "{:?}", observed.maintenance_lock);
+        assert_eq!(said, expected, "{:?}", observed.etcd.maintenance_lock);
     }
     // The last of two gives back what it took as one of two.
     let mut last = well(&desired, 1);
-    last.maintenance_lock = maintenance_lock(1, Purpose::Reboot, 500);
+    last.etcd.maintenance_lock = maintenance_lock(1, Purpose::Reboot, 500);
     assert_eq!(said(Stage::MaintenanceLock, &desired, &last), ended);
-    last.members = Probe::Unreadable("silent".to_owned());
+    last.etcd.members = Probe::Unreadable("silent".to_owned());
     assert_eq!(said(Stage::MaintenanceLock, &desired, &last), "Settled");
 }
 
@@ -413,8 +410,8 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
 fn who_is_gone_is_named_to_whoever_waits_for_it() {
     let desired = desired();
     let mut observed = well(&desired, 3);
-    changed(&mut observed, desired.etcd.as_ref());
-    if let Probe::Seen(members) = &mut observed.members {
+    changed(&mut observed, desired.etcd.start.as_ref());
+    if let Probe::Seen(members) = &mut observed.etcd.members {
         members[2].applied = Probe::Unreadable("silent".to_owned());
     }
     let said = said(Stage::Etcd, &desired, &observed);

@@ -15,22 +15,23 @@ fn the_built_in_network_goes_with_its_config_and_another_of_that_name_stays() {
         desired(),
         desired_of(&DOCUMENT.replacen("cluster:\n", "cluster:\n  networkAddon: {type: none}\n", 1)),
     );
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&bridge)
-    };
+    let mut observed = fresh(&bridge);
+    observed.orders.bootstrap_ordered = true;
     assert!(settle(&bridge, &mut observed, 0).settled());
-    assert!(observed.files.contains_key(CNI_FILE));
+    assert!(observed.host.files.contains_key(CNI_FILE));
     settle(&none, &mut observed, 0);
-    assert!(!observed.files.contains_key(CNI_FILE));
+    assert!(!observed.host.files.contains_key(CNI_FILE));
 
     let others = Probe::Seen(FileSeen {
         digest: "another network's".to_owned(),
         mode: 0o644,
     });
-    observed.files.insert(CNI_FILE.to_owned(), others.clone());
+    observed
+        .host
+        .files
+        .insert(CNI_FILE.to_owned(), others.clone());
     settle(&none, &mut observed, 0);
-    assert_eq!(observed.files.get(CNI_FILE), Some(&others));
+    assert_eq!(observed.host.files.get(CNI_FILE), Some(&others));
     let now = plan(&none, &observed, NOW);
     assert_eq!(now.verdict(Stage::Network), Some(&Verdict::Settled));
 }
@@ -44,10 +45,8 @@ fn a_node_without_a_pod_network_says_who_has_to_bring_one() {
             ready_message: message.to_owned(),
             ..NodeSeen::default()
         };
-        let observed = Observed {
-            node: Probe::Seen(node),
-            ..fresh(desired)
-        };
+        let mut observed = fresh(desired);
+        observed.kube.node = Probe::Seen(node);
         match verdict(Stage::Ready, desired, &observed, NOW) {
             Some(Verdict::Blocked { next_step, .. }) => next_step.unwrap_or_default(),
             other => panic!("{other:?}"),
@@ -68,14 +67,12 @@ fn a_node_without_a_pod_network_says_who_has_to_bring_one() {
 fn marked(desired: &Desired, taints: &[&str]) -> Vec<String> {
     let taint = |key: &&str| ((*key).to_owned(), String::new(), "NoSchedule".to_owned());
     let node = NodeSeen {
-        labels: desired.node_labels.iter().cloned().collect(),
+        labels: desired.node.labels.iter().cloned().collect(),
         taints: taints.iter().map(taint).collect(),
         ..NodeSeen::default()
     };
-    let observed = Observed {
-        node: Probe::Seen(node),
-        ..fresh(desired)
-    };
+    let mut observed = fresh(desired);
+    observed.kube.node = Probe::Seen(node);
     match verdict(Stage::Node, desired, &observed, NOW) {
         Some(Verdict::Act { actions }) => actions.iter().map(ToString::to_string).collect(),
         Some(Verdict::Settled) => Vec::new(),
@@ -107,7 +104,7 @@ fn a_worker_does_not_try_to_change_its_taints() {
     let facts = HostFacts::at("10.0.2.15".parse().unwrap());
     let mut worker = Desired::new(&bundle.config, &bundle.secrets.unwrap(), &facts, None, None);
     let taint = ("new".to_owned(), String::new(), "NoSchedule".to_owned());
-    worker.node_taints.push(taint);
+    worker.node.taints.push(taint);
     assert_eq!(marked(&worker, &["theirs"]), Vec::<String>::new());
 }
 
@@ -137,7 +134,7 @@ fn a_worker_asks_for_its_role_and_a_control_plane_names_it() {
     let mut observed = fresh(&desired);
     settle(&desired, &mut observed, 0);
     let mut done = |peer: PeerSeen| {
-        observed.peers = Probe::Seen([peer].into());
+        observed.kube.peers = Probe::Seen([peer].into());
         verdict(Stage::Serving, &desired, &observed, NOW)
     };
     assert_eq!(
@@ -160,10 +157,8 @@ fn pods_leave_before_processors_are_given_out_anew() {
     let one = desired();
     let other = "machine:\n  kubelet: {extraConfig: {cpuManagerPolicy: static, kubeReserved: {cpu: 200m}}}\n";
     let other = desired_of(&DOCUMENT.replacen("machine:\n", other, 1));
-    let mut observed = Observed {
-        bootstrap_ordered: true,
-        ..fresh(&one)
-    };
+    let mut observed = fresh(&one);
+    observed.orders.bootstrap_ordered = true;
     settle(&one, &mut observed, 0);
     let words = |observed: &Observed| match verdict(Stage::Kubelet, &other, observed, NOW) {
         Some(Verdict::Act { actions }) => actions.iter().map(ToString::to_string).collect(),
@@ -174,24 +169,24 @@ fn pods_leave_before_processors_are_given_out_anew() {
         !plain.iter().any(|word| word.starts_with("drain")),
         "{plain:?}"
     );
-    observed.kubelet_gives_anew = true;
+    observed.kube.kubelet_gives_anew = true;
     let drains = words(&observed);
     assert_eq!(drains[0], format!("drain node {}", one.hostname));
     assert_eq!(drains[1..], plain);
     // One that has ended could not end them.
-    let Some(Probe::Seen(unit)) = observed.units.get_mut("kubelet.service") else {
+    let Some(Probe::Seen(unit)) = observed.host.units.get_mut("kubelet.service") else {
         panic!("no kubelet")
     };
     unit.active_state = "failed".to_owned();
     assert_eq!(words(&observed), plain);
     unit_runs(&mut observed);
     settle(&other, &mut observed, 0);
-    let node = observed.node.seen().unwrap();
+    let node = observed.kube.node.seen().unwrap();
     assert!(!node.cordoned_here, "others come again");
 }
 
 fn unit_runs(observed: &mut Observed) {
-    if let Some(Probe::Seen(unit)) = observed.units.get_mut("kubelet.service") {
+    if let Some(Probe::Seen(unit)) = observed.host.units.get_mut("kubelet.service") {
         unit.active_state = "active".to_owned();
     }
 }

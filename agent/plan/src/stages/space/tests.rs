@@ -24,13 +24,12 @@ fn of(leader: usize, files: &[(u64, u64)]) -> Observed {
         };
         (member.id, told)
     };
-    Observed {
-        etcd_told: members.iter().zip(files).map(told).collect(),
-        members: Probe::Seen(members),
-        maintenance_lock: Probe::Absent,
-        file_systems: [(DATA.to_owned(), free(1000))].into(),
-        ..Observed::default()
-    }
+    let mut observed = Observed::default();
+    observed.etcd.told = members.iter().zip(files).map(told).collect();
+    observed.etcd.members = Probe::Seen(members);
+    observed.etcd.maintenance_lock = Probe::Absent;
+    observed.host.file_systems = [(DATA.to_owned(), free(1000))].into();
+    observed
 }
 
 fn free(mib: u64) -> Probe<Room> {
@@ -84,29 +83,29 @@ fn what_is_not_used_is_given_back_in_ones_turn() {
         assert_eq!(decided(&of(leader, files)), expected, "{files:?}");
     }
     let three = [empty, (90, 80), (90, 80)];
-    let ours = Observed {
-        maintenance_lock: lock(1),
-        ..of(1, &three)
-    };
+    let mut ours = of(1, &three);
+    ours.etcd.maintenance_lock = lock(1);
     let expected = "keep the turn, to defragment etcd, defragment etcd member own (1)";
     assert_eq!(decided(&ours), expected);
     type Change = fn(&mut Observed);
     let changes: [(&str, Change); 6] = [
         ("its disk has no room for a second copy", |o| {
-            o.file_systems.insert(DATA.to_owned(), free(199));
+            o.host.file_systems.insert(DATA.to_owned(), free(199));
         }),
         ("it was just done", |o| {
-            o.defragmented = [MemberId(1)].into()
+            o.etcd.defragmented = [MemberId(1)].into()
         }),
-        ("another has the turn", |o| o.maintenance_lock = lock(2)),
-        ("it goes down", |o| o.going_down = true),
+        ("another has the turn", |o| {
+            o.etcd.maintenance_lock = lock(2)
+        }),
+        ("it goes down", |o| o.orders.going_down = true),
         ("one is silent", |o| {
             let rows = ["1 own own 90", "2 b b 90", "3 c c -"];
-            o.members = Probe::Seen(members(&rows));
+            o.etcd.members = Probe::Seen(members(&rows));
         }),
         ("one has no vote yet", |o| {
             let rows = ["1 own own 90", "2 b b 90", "3 c c l90"];
-            o.members = Probe::Seen(members(&rows));
+            o.etcd.members = Probe::Seen(members(&rows));
         }),
     ];
     for (why, change) in changes {
@@ -119,12 +118,13 @@ fn what_is_not_used_is_given_back_in_ones_turn() {
 #[test]
 fn a_full_etcd_is_given_room_by_who_leads_one_member_after_the_other() {
     let full = (2047, 2040);
-    let raised = |leader, files: &[(u64, u64)], lately: &[u64]| Observed {
-        alarms: vec![(MemberId(2), NOSPACE.to_owned())],
-        defragmented: lately.iter().map(|id| MemberId(*id)).collect(),
+    let raised = |leader, files: &[(u64, u64)], lately: &[u64]| {
+        let mut observed = of(leader, files);
+        observed.etcd.alarms = vec![(MemberId(2), NOSPACE.to_owned())];
+        observed.etcd.defragmented = lately.iter().map(|id| MemberId(*id)).collect();
         // Nobody could take it.
-        maintenance_lock: Probe::Unreadable("full".to_owned()),
-        ..of(leader, files)
+        observed.etcd.maintenance_lock = Probe::Unreadable("full".to_owned());
+        observed
     };
     let all = [full, full, full];
     let room = |member: &str| format!("make room in etcd member {member}: its history goes");
@@ -142,14 +142,10 @@ fn a_full_etcd_is_given_room_by_who_leads_one_member_after_the_other() {
         "take back alarm NOSPACE of 2: there is room again"
     );
     // Who raised it may be full still.
-    let silent = Observed {
-        etcd_told: BTreeMap::new(),
-        ..done.clone()
-    };
+    let mut silent = done.clone();
+    silent.etcd.told = BTreeMap::new();
     assert_eq!(decided(&silent), IDLE);
-    let corrupt = Observed {
-        alarms: vec![(MemberId(2), "CORRUPT".to_owned())],
-        ..done
-    };
+    let mut corrupt = done;
+    corrupt.etcd.alarms = vec![(MemberId(2), "CORRUPT".to_owned())];
     assert_eq!(decided(&corrupt), IDLE);
 }

@@ -27,10 +27,9 @@ fn desired(document: &str, control_planes: &[&str]) -> Desired {
 }
 
 fn fresh(desired: &Desired) -> Observed {
-    Observed {
-        node_ip: Probe::Seen("10.0.2.21".parse().unwrap()),
-        ..tests::fresh(desired)
-    }
+    let mut observed = tests::fresh(desired);
+    observed.host.node_ip = Probe::Seen("10.0.2.21".parse().unwrap());
+    observed
 }
 
 #[test]
@@ -78,8 +77,8 @@ fn it_runs_etcd_and_nothing_of_kubernetes() {
     );
     let keys = desired.files().filter(|file| file.content.is_secret());
     assert_eq!(keys.count(), 0, "no authority's key is a file");
-    let etcd = desired.etcd.as_ref().unwrap();
-    assert!(etcd.path == crate::render::ETCD_ARGUMENTS && desired.etcd_unit);
+    let etcd = desired.etcd.start.as_ref().unwrap();
+    assert!(etcd.path == crate::render::ETCD_ARGUMENTS && desired.etcd.is_unit);
     assert!(
         etcd.content
             .expose()
@@ -103,7 +102,7 @@ fn it_runs_etcd_and_nothing_of_kubernetes() {
     assert!(units.contains(&crate::desired::ETCD));
     assert!(!units.contains(&"kubelet.service") && !units.contains(&"containerd.service"));
     assert!(desired.api_server.is_none() && desired.controllers.is_empty());
-    assert!(desired.objects.is_empty() && desired.cni(&[]).is_none());
+    assert!(desired.objects.wanted.is_empty() && desired.cni(&[]).is_none());
 }
 
 #[test]
@@ -134,13 +133,11 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
         assert_eq!(waits.verdict(stage), Some(&Verdict::Settled), "{stage:?}");
     }
     // Whoever is silent may be a cluster: it is told, and nothing is begun.
-    observed.members = Probe::Unreadable("10.0.2.22: no route".to_owned());
+    observed.etcd.members = Probe::Unreadable("10.0.2.22: no route".to_owned());
     let (reason, _) = blocked(&plan(&desired, &observed, NOW), Stage::Etcd);
     assert!(reason.contains("10.0.2.22: no route"), "{reason}");
-    let listed_elsewhere = Observed {
-        bootstrap_done: true,
-        ..observed.clone()
-    };
+    let mut listed_elsewhere = observed.clone();
+    listed_elsewhere.orders.bootstrap_done = true;
     let (reason, _) = blocked(&plan(&desired, &listed_elsewhere, NOW), Stage::Etcd);
     assert!(
         reason.contains("will not start a second cluster"),
@@ -148,26 +145,33 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
     );
 
     // While it founds a cluster nobody else is asked.
-    (observed.bootstrap_ordered, observed.members) = (true, Probe::Absent);
+    (observed.orders.bootstrap_ordered, observed.etcd.members) = (true, Probe::Absent);
     let started = settled(&desired, &mut observed);
     let unit = observed
+        .host
         .units
         .get(crate::desired::ETCD)
         .and_then(Probe::seen);
     assert_eq!(unit.map(|unit| unit.active_state.as_str()), Some("active"));
     let (reason, _) = blocked(&started, Stage::Cluster);
     assert_eq!(reason, "etcd does not serve yet");
-    observed.etcd_data = Probe::Seen(());
-    observed.members = Probe::Seen(vec![member(false)]);
+    observed.etcd.data = Probe::Seen(());
+    observed.etcd.members = Probe::Seen(vec![member(false)]);
     settled(&desired, &mut observed);
     assert!(
-        observed.bootstrap_ordered,
+        observed.orders.bootstrap_ordered,
         "it is listed, and does not serve"
     );
-    observed.members = Probe::Seen(vec![member(true)]);
+    observed.etcd.members = Probe::Seen(vec![member(true)]);
     let end = settled(&desired, &mut observed);
-    assert!(end.settled() && observed.bootstrap_done, "{end:?}");
-    assert!(observed.membership.seen().is_some_and(|kept| kept.voter));
+    assert!(end.settled() && observed.orders.bootstrap_done, "{end:?}");
+    assert!(
+        observed
+            .etcd
+            .membership
+            .seen()
+            .is_some_and(|kept| kept.voter)
+    );
 }
 
 #[test]
@@ -181,7 +185,7 @@ fn it_joins_where_its_document_says_that_others_are() {
         peer_urls: vec!["https://10.0.2.22:2380".to_owned()],
         ..member(true)
     };
-    observed.members = Probe::Seen(vec![other.clone()]);
+    observed.etcd.members = Probe::Seen(vec![other.clone()]);
     let now = plan(&desired, &observed, NOW);
     let Some(Verdict::Act { actions }) = now.verdict(Stage::Etcd) else {
         panic!("{now:?}")
@@ -198,7 +202,7 @@ fn it_joins_where_its_document_says_that_others_are() {
         peer_urls: vec!["https://10.0.2.23:2380".to_owned()],
         ..member(true)
     };
-    observed.members = Probe::Seen(vec![member(false), other, third]);
+    observed.etcd.members = Probe::Seen(vec![member(false), other, third]);
     let now = plan(&desired, &observed, NOW);
     let Some(Verdict::Act { actions }) = now.verdict(Stage::Etcd) else {
         panic!("{now:?}")
@@ -215,7 +219,7 @@ fn it_joins_where_its_document_says_that_others_are() {
 #[test]
 fn a_control_plane_asks_members_on_machines_of_their_own() {
     let apart = desired(APART, &[]);
-    assert!(apart.etcd.is_none() && apart.etcd_begun.is_empty() && !apart.etcd_unit);
+    assert!(apart.etcd.start.is_none() && apart.etcd.begun.is_empty() && !apart.etcd.is_unit);
     let of_etcd = apart
         .leaves
         .iter()
@@ -235,10 +239,8 @@ fn a_control_plane_asks_members_on_machines_of_their_own() {
         panic!("an API server would make a cluster nobody ordered")
     };
     assert!(next_step.unwrap().starts_with("machinectl bootstrap"));
-    let ordered = Observed {
-        bootstrap_ordered: true,
-        ..Observed::default()
-    };
+    let mut ordered = Observed::default();
+    ordered.orders.bootstrap_ordered = true;
     let Verdict::Blocked {
         reason, next_step, ..
     } = etcd(&apart, &ordered)
@@ -247,19 +249,13 @@ fn a_control_plane_asks_members_on_machines_of_their_own() {
     };
     let told = "no member of etcd listens at 10.0.2.21, 10.0.2.22, fd00::23";
     assert!(reason.starts_with(told) && next_step.is_none(), "{reason}");
-    let listens = Observed {
-        etcd_listens: Probe::Seen(()),
-        ..ordered.clone()
-    };
-    let answered = Observed {
-        endpoint: Probe::Seen(()),
-        ..Observed::default()
-    };
+    let mut listens = ordered.clone();
+    listens.etcd.listens = Probe::Seen(());
+    let mut answered = Observed::default();
+    answered.kube.endpoint = Probe::Seen(());
     let there = Probe::Unreadable(String::new());
-    let begun = Observed {
-        files: [(api_server.path.clone(), there)].into(),
-        ..ordered.clone()
-    };
+    let mut begun = ordered.clone();
+    begun.host.files = [(api_server.path.clone(), there)].into();
     for observed in [&listens, &answered, &begun] {
         assert_eq!(etcd(&apart, observed), Verdict::Settled);
     }
@@ -271,10 +267,8 @@ fn a_control_plane_asks_members_on_machines_of_their_own() {
 #[test]
 fn an_etcd_machine_is_not_settled_before_a_member_answers() {
     let machine = desired(MACHINE, &[]);
-    let silent = Observed {
-        members: Probe::Unreadable("no answer".to_owned()),
-        ..Observed::default()
-    };
+    let mut silent = Observed::default();
+    silent.etcd.members = Probe::Unreadable("no answer".to_owned());
     let members = |desired: &Desired| verdict(Stage::Members, desired, &silent, 0).unwrap();
     let waits = Verdict::wait("no member of etcd answers yet: no answer");
     assert_eq!(members(&machine), waits);

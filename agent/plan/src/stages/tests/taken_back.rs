@@ -68,12 +68,10 @@ struct Machine {
 
 impl Machine {
     fn new(desired: &Desired) -> Self {
-        let observed = Observed {
-            bootstrap_ordered: desired.role.is_control_plane(),
-            endpoint: Probe::Seen(()),
-            kubelet_certificate: Probe::Seen(()),
-            ..fresh(desired)
-        };
+        let mut observed = fresh(desired);
+        observed.orders.bootstrap_ordered = desired.role.is_control_plane();
+        observed.kube.endpoint = Probe::Seen(());
+        observed.kube.kubelet_certificate = Probe::Seen(());
         Self {
             observed,
             ..Self::default()
@@ -83,13 +81,13 @@ impl Machine {
     /// Looks and acts as the agent does, until nothing changes.
     fn settle(&mut self, desired: &Desired) -> Plan {
         let wanted: BTreeSet<_> = desired.files().map(|file| file.path.as_str()).collect();
-        let mut all = std::mem::take(&mut self.observed.files);
+        let mut all = std::mem::take(&mut self.observed.host.files);
         all.append(&mut self.unseen);
-        (self.observed.files, self.unseen) = all
+        (self.observed.host.files, self.unseen) = all
             .into_iter()
             .partition(|(path, _)| wanted.contains(path.as_str()) || is_ours(path));
         for unit in desired.unit_names() {
-            let units = &mut self.observed.units;
+            let units = &mut self.observed.host.units;
             units
                 .entry(unit.to_owned())
                 .or_insert(Probe::Seen(Default::default()));
@@ -138,11 +136,11 @@ impl Machine {
 
     /// All that a person could find on it.
     fn has(&self) -> BTreeSet<String> {
-        let files = self.observed.files.iter().chain(&self.unseen);
+        let files = self.observed.host.files.iter().chain(&self.unseen);
         let files = files.filter(|(path, seen)| {
             **seen != Probe::Absent && !UNREAD.iter().any(|folder| path.starts_with(folder))
         });
-        let node = self.observed.node.seen().expect("it has a node");
+        let node = self.observed.kube.node.seen().expect("it has a node");
         let marks = node.labels.keys().chain(node.annotations.keys());
         let marks = marks.map(|key| format!("node's {key}"));
         let taints = node.taints.iter().map(|taint| format!("taint {taint:?}"));

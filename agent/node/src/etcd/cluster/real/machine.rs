@@ -107,7 +107,7 @@ impl EtcdMachine {
             EtcdPeers::Own => [self.address()].into(),
             EtcdPeers::Nobody => BTreeSet::new(),
             EtcdPeers::Others => {
-                let known = joined.map(|joined| remembered(&joined, &desired.etcd_peer_url));
+                let known = joined.map(|joined| remembered(&joined, &desired.etcd.peer_url));
                 known
                     .unwrap_or_default()
                     .union(&self.others())
@@ -151,7 +151,7 @@ impl EtcdMachine {
         let elsewhere = self.cluster.ask(&self.others()).await;
         let here = |m: &Member| {
             Some(m.id) == joined.as_ref().map(|j| j.id)
-                && m.peer_urls.contains(&desired.etcd_peer_url)
+                && m.peer_urls.contains(&desired.etcd.peer_url)
         };
         let listed = |all: &Vec<Member>| all.iter().any(here);
         match elsewhere.members.seen().is_some_and(|all| !listed(all)) {
@@ -161,37 +161,37 @@ impl EtcdMachine {
     }
 
     pub(super) async fn observe(&self, desired: &Desired) -> Observed {
-        let path = desired.etcd.as_ref().unwrap().path.clone();
+        let path = desired.etcd.start.as_ref().unwrap().path.clone();
         let order = self.ledger.bootstrap_order().unwrap().map(|o| o.state);
         let etcd_order = self.ledger.etcd_order().unwrap();
         let open = etcd_order.as_ref().filter(|order| !order.done);
         let membership = self.ledger.membership().unwrap();
         // Before the data, as a node does.
         let asked = self.asked(desired).await;
-        Observed {
-            etcd_data: if self.begun() {
-                Probe::Seen(())
-            } else {
-                Probe::Absent
-            },
-            boot: crate::boot::boot_id(),
-            up: crate::boot::uptime(),
-            membership: membership.map_or(Probe::Absent, Probe::Seen),
-            members: asked.members,
-            maintenance_lock: asked.maintenance_lock,
-            member_at_old_address: asked.astray,
-            alarms_left: asked.alarms_left,
-            alarms: asked.alarms,
-            etcd_told: asked.told,
-            addresses: self.facts().addresses,
-            restored: open.map_or(Restored::Nothing, |order| self.data.restored(&order.id)),
-            etcd_runs: open.map_or(Probe::Absent, |_| self.data.runs()),
-            etcd_order: etcd_order.map_or(Probe::Absent, Probe::Seen),
-            bootstrap_ordered: order == Some(OrderState::Ordered),
-            bootstrap_done: order == Some(OrderState::Done),
-            files: [(path, files::look(&self.manifest()))].into(),
-            ..Observed::default()
-        }
+        let mut observed = Observed::default();
+        observed.etcd.data = if self.begun() {
+            Probe::Seen(())
+        } else {
+            Probe::Absent
+        };
+        observed.host.boot = crate::boot::boot_id();
+        observed.host.up = crate::boot::uptime();
+        observed.etcd.membership = membership.map_or(Probe::Absent, Probe::Seen);
+        observed.etcd.members = asked.members;
+        observed.etcd.maintenance_lock = asked.maintenance_lock;
+        observed.etcd.member_at_old_address = asked.astray;
+        observed.etcd.alarms_left = asked.alarms_left;
+        observed.etcd.alarms = asked.alarms;
+        observed.etcd.told = asked.told;
+        observed.host.addresses = self.facts().addresses;
+        observed.orders.restored =
+            open.map_or(Restored::Nothing, |order| self.data.restored(&order.id));
+        observed.orders.etcd_runs = open.map_or(Probe::Absent, |_| self.data.runs());
+        observed.orders.etcd = etcd_order.map_or(Probe::Absent, Probe::Seen);
+        observed.orders.bootstrap_ordered = order == Some(OrderState::Ordered);
+        observed.orders.bootstrap_done = order == Some(OrderState::Done);
+        observed.host.files = [(path, files::look(&self.manifest()))].into();
+        observed
     }
 
     /// One turn of its loop, the stages of etcd alone. Returns whether all was settled.
@@ -206,7 +206,7 @@ impl EtcdMachine {
         ] {
             // An API server that is well wherever etcd is.
             if stage == Stage::MaintenanceLock {
-                observed.api_server = Probe::Seen(());
+                observed.kube.api_server = Probe::Seen(());
                 let files = desired.api_server.iter();
                 let there = |file: &RenderedFile| {
                     let seen = FileSeen {
@@ -215,7 +215,7 @@ impl EtcdMachine {
                     };
                     (file.path.clone(), Probe::Seen(seen))
                 };
-                observed.files.extend(files.map(there));
+                observed.host.files.extend(files.map(there));
             }
             let now = crate::time::now_ms() / 1000;
             match verdict(stage, &desired, &observed, now).unwrap() {
@@ -275,7 +275,7 @@ impl EtcdMachine {
             Action::ForfeitLeadership { .. } => {
                 let forfeited = self
                     .cluster
-                    .forfeit((self.address(), &desired.etcd_peer_url), true);
+                    .forfeit((self.address(), &desired.etcd.peer_url), true);
                 forfeited.await.map(drop).map_err(|why| panic!("{why}"))
             }
             Action::RemoveMember { id, name, .. } => self.cluster.remove(&at, (*id, name)).await,
@@ -290,7 +290,7 @@ impl EtcdMachine {
             }
             Action::ReleaseLock { seen } => self.cluster.release_lock(&at, seen).await,
             Action::DefragmentEtcd { ip, full, .. } => {
-                let url = &desired.etcd_peer_url;
+                let url = &desired.etcd.peer_url;
                 let own = (self.address(), url.as_str());
                 let done = self.cluster.give_back(own, *ip, *full).await;
                 done.map_err(|why| panic!("{why}"))
@@ -321,7 +321,7 @@ impl EtcdMachine {
     }
 
     pub(super) fn start(&self) -> Process {
-        let manifest = self.desired().etcd.unwrap();
+        let manifest = self.desired().etcd.start.unwrap();
         let written = std::fs::read_to_string(self.manifest()).unwrap();
         let manifest = RenderedFile {
             content: machine_plan::files::Content::Secret(machine_pki::Secret::new(written)),

@@ -37,7 +37,7 @@ impl EtcdMachine {
     pub(super) async fn with_the_address(&self) -> Option<Action> {
         let desired = self.desired();
         let mut observed = self.observe(&desired).await;
-        observed.holds_virtual_ip = true;
+        observed.host.holds_virtual_ip = true;
         match verdict(Stage::Members, &desired, &observed, 0).unwrap() {
             Verdict::Act { actions } => actions.into_iter().next(),
             _ => None,
@@ -56,7 +56,7 @@ impl EtcdMachine {
         let mut observed = self.observe(&desired).await;
         // Here is none.
         desired.api_server = None;
-        observed.api_server = Probe::Seen(());
+        observed.kube.api_server = Probe::Seen(());
         match verdict(Stage::MaintenanceLock, &desired, &observed, LATER).unwrap() {
             Verdict::Act { actions } => actions.into_iter().next(),
             _ => None,
@@ -89,7 +89,7 @@ impl EtcdMachine {
     /// As what it is listed, and whether with a vote.
     async fn seen_by(&self, other: &Self) -> Vec<(machine_plan::membership::MemberId, bool)> {
         let at = [other.address()].into();
-        let url = self.desired().etcd_peer_url;
+        let url = self.desired().etcd.peer_url;
         let listed = async {
             loop {
                 // A cluster that has just changed may have no leader for a moment.
@@ -291,7 +291,7 @@ async fn defragment(one: &EtcdMachine) {
     let next = async || {
         let desired = one.desired();
         let mut observed = one.observe(&desired).await;
-        for told in observed.etcd_told.values_mut() {
+        for told in observed.etcd.told.values_mut() {
             told.quota_bytes = told.db_bytes;
         }
         match verdict(Stage::Space, &desired, &observed, 0).unwrap() {
@@ -315,7 +315,7 @@ async fn defragment(one: &EtcdMachine) {
     let desired = one.desired();
     let observed = one.observe(&desired).await;
     let Verdict::Act { actions } = verdict(Stage::Space, &desired, &observed, 0).unwrap() else {
-        panic!("{:?}", observed.alarms)
+        panic!("{:?}", observed.etcd.alarms)
     };
     one.act(&actions[0]).await;
     assert!(!one.cluster.look(&at).await.is_full());
@@ -357,7 +357,7 @@ async fn leave(machines: &mut Machines, one: &EtcdMachine, two: &std::sync::Arc<
     // As a node does, which asks others too, for it is no member any more in the middle of it.
     let at = BTreeSet::from([one.address(), two.address()]);
     for round in 0..2 {
-        let url = two.desired().etcd_peer_url;
+        let url = two.desired().etcd.peer_url;
         let _ = two.cluster.forfeit((two.address(), &url), true).await;
         if round == 0 {
             // Its leadership is handed over, and nothing more.

@@ -19,7 +19,7 @@ async fn three() -> Machines {
 
 fn wanted(machines: &Machines) -> BTreeSet<String> {
     let urls = machines.machines.iter();
-    urls.map(|m| m.desired().etcd_peer_url).collect()
+    urls.map(|m| m.desired().etcd.peer_url).collect()
 }
 
 /// Listed where it is, serves there, and is who it was.

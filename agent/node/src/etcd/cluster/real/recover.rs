@@ -77,7 +77,7 @@ impl Machines {
         asked.insert(machine.address());
         Survey {
             name: machine.name.clone(),
-            peer_url: machine.desired().etcd_peer_url,
+            peer_url: machine.desired().etcd.peer_url,
             own: own.map(|own| own.id),
             etcd: machine.cluster.look(&asked).await,
             data: Probe::Seen(()),

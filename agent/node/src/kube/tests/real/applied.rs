@@ -27,11 +27,11 @@ fn there(cluster: &ControlPlane, object: &str) -> bool {
 async fn a_changed_corefile_stays_and_what_is_ours_goes() {
     let cluster = ControlPlane::start().await;
     let (kube, access) = (&cluster.kube, &cluster.access);
-    let objects = &cluster.desired.objects;
+    let objects = &cluster.desired.objects.wanted;
     kube.apply(
         access,
         objects,
-        &cluster.desired.kept_objects,
+        &cluster.desired.objects.kept,
         Some(Version::default()),
     )
     .await
@@ -61,7 +61,7 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
     kube.apply(
         access,
         objects,
-        &cluster.desired.kept_objects,
+        &cluster.desired.objects.kept,
         Some(Version::default()),
     )
     .await
@@ -131,8 +131,8 @@ async fn what_people_delete_or_change_stays_so() {
         (serves.clone(), Kept { said, serves })
     };
     let (mut objects, mut kept) = (
-        cluster.desired.objects.clone(),
-        cluster.desired.kept_objects.clone(),
+        cluster.desired.objects.wanted.clone(),
+        cluster.desired.objects.kept.clone(),
     );
     objects.push(text("one"));
     kept.extend([users(&text("one"))]);
@@ -246,7 +246,10 @@ async fn an_addon_that_was_deleted_before_stays_so() {
     }
     system(&["create", "deployment", "coredns", "--image", "coredns"]);
     for _ in 0..2 {
-        let (objects, kept) = (&cluster.desired.objects, &cluster.desired.kept_objects);
+        let (objects, kept) = (
+            &cluster.desired.objects.wanted,
+            &cluster.desired.objects.kept,
+        );
         cluster
             .kube
             .apply(&cluster.access, objects, kept, Some(Version::default()))

@@ -73,12 +73,10 @@ async fn planned(
     };
     within(Duration::from_secs(30), "all requests are seen", all).await;
     let (serving, serving_reported) = kube.serving();
-    let observed = Observed {
-        serving,
-        serving_reported,
-        peers: kube.peers(access, &cluster.desired.hostname).await,
-        ..Observed::default()
-    };
+    let mut observed = Observed::default();
+    observed.kube.serving = serving;
+    observed.kube.serving_reported = serving_reported;
+    observed.kube.peers = kube.peers(access, &cluster.desired.hostname).await;
     match verdict(Stage::Serving, &cluster.desired, &observed, LATER).unwrap() {
         Verdict::Act { actions } => actions,
         Verdict::Settled => Vec::new(),

@@ -30,13 +30,13 @@ struct RealCluster {
 impl RealCluster {
     async fn start() -> Self {
         let running = ControlPlane::start().await;
-        let objects = &running.desired.objects;
+        let objects = &running.desired.objects.wanted;
         running
             .kube
             .apply(
                 &running.access,
                 objects,
-                &running.desired.kept_objects,
+                &running.desired.objects.kept,
                 Some(Version::default()),
             )
             .await
@@ -104,13 +104,13 @@ async fn a_stock_kubeadm_joins_by_the_printed_command_and_by_no_other() {
     let token = cluster.token(day).await;
     cluster.until_signed(token.id(), true).await;
     // Our own hand on the same object leaves the signature where it is.
-    let (running, objects) = (&cluster.running, &cluster.running.desired.objects);
+    let (running, objects) = (&cluster.running, &cluster.running.desired.objects.wanted);
     running
         .kube
         .apply(
             &running.access,
             objects,
-            &running.desired.kept_objects,
+            &running.desired.objects.kept,
             Some(Version::default()),
         )
         .await

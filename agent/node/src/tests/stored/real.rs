@@ -36,13 +36,13 @@ async fn reads_what_was_kept(scratch: Scratch, ledger: &Ledger) {
     let cluster = ControlPlane::start_in(scratch, [document.clone(), document], None);
     let cluster = Box::pin(cluster).await;
     // As the agent does as soon as an API server is ready, over what the release of then has applied.
-    let objects = &cluster.desired.objects;
+    let objects = &cluster.desired.objects.wanted;
     cluster
         .kube
         .apply(
             &cluster.access,
             objects,
-            &cluster.desired.kept_objects,
+            &cluster.desired.objects.kept,
             Some(Version::default()),
         )
         .await
