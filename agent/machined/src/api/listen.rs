@@ -243,7 +243,7 @@ struct Inside {
 
 struct Held {
     number: u64,
-    source: IpAddr,
+    address: IpAddr,
     shaken: bool,
     lost: CancellationToken,
 }
@@ -258,7 +258,7 @@ struct Place {
 
 impl ConnectionLimit {
     fn enter(limit: &Arc<Self>, remote: IpAddr) -> Option<Place> {
-        let source = source(remote);
+        let address = remote.to_canonical();
         let mut inside = limit.lock();
         let handshakes = Bound {
             of: |held| !held.shaken,
@@ -274,8 +274,9 @@ impl ConnectionLimit {
             spared: 1,
         };
         let bounds = [handshakes, connections];
-        if bounds.iter().any(|bound| inside.has_enough(source, bound))
-            || !bounds.iter().all(|bound| inside.makes_room(source, bound))
+        let all = &mut inside.all;
+        if !bounds.iter().all(|bound| bound.within_source(all, address))
+            || !bounds.iter().all(|bound| bound.among_sources(all, address))
         {
             return None;
         }
@@ -283,7 +284,7 @@ impl ConnectionLimit {
         let (number, lost) = (inside.last, CancellationToken::new());
         inside.all.push(Held {
             number,
-            source,
+            address,
             shaken: false,
             lost: lost.clone(),
         });
@@ -309,31 +310,40 @@ struct Bound {
     spared: usize,
 }
 
-impl Inside {
-    fn count(&self, source: IpAddr, bound: &Bound) -> usize {
-        let from_there = |held: &&Held| held.source == source && (bound.of)(held);
-        self.all.iter().filter(from_there).count()
+impl Bound {
+    /// Among the addresses of one source: a whole link shares its IPv6 /64, the operator and who is greedy alike.
+    fn within_source(&self, all: &mut Vec<Held>, address: IpAddr) -> bool {
+        let beside = |held: &Held| source(held.address) == source(address);
+        let holder = |held: &Held| ((self.of)(held) && beside(held)).then_some(held.address);
+        self.makes_room(all, self.per_source, address, holder)
     }
 
-    fn has_enough(&self, source: IpAddr, bound: &Bound) -> bool {
-        self.count(source, bound) >= bound.per_source
+    fn among_sources(&self, all: &mut Vec<Held>, address: IpAddr) -> bool {
+        let holder = |held: &Held| (self.of)(held).then(|| source(held.address));
+        self.makes_room(all, self.all, source(address), holder)
     }
 
-    /// Whether one more from there has a place, for which somebody else may have to go.
-    fn makes_room(&mut self, source: IpAddr, bound: &Bound) -> bool {
-        let of = |held: &&Held| (bound.of)(held);
-        if self.all.iter().filter(of).count() < bound.all {
+    /// Whether the newcomer gets one of so many places, for which the greediest holder may lose its oldest. `holder` says whose a
+    /// connection is, where it has one of these places.
+    fn makes_room(
+        &self,
+        all: &mut Vec<Held>,
+        places: usize,
+        newcomer: IpAddr,
+        holder: impl Fn(&Held) -> Option<IpAddr>,
+    ) -> bool {
+        let holders: Vec<_> = all.iter().filter_map(&holder).collect();
+        if holders.len() < places {
             return true;
         }
-        let counts = self.all.iter().map(|held| self.count(held.source, bound));
-        let greediest = counts.max().unwrap_or(0);
-        if greediest <= self.count(source, bound).max(bound.spared) {
+        let count = |one: IpAddr| holders.iter().filter(|other| **other == one).count();
+        let most = holders.iter().copied().map(count).max().unwrap_or(0);
+        if most <= count(newcomer).max(self.spared) {
             return false;
         }
-        let has_most =
-            |held: &Held| (bound.of)(held) && self.count(held.source, bound) == greediest;
-        if let Some(oldest) = self.all.iter().position(has_most) {
-            self.all.remove(oldest).lost.cancel();
+        let has_most = |held: &Held| holder(held).map(count) == Some(most);
+        if let Some(oldest) = all.iter().position(has_most) {
+            all.remove(oldest).lost.cancel();
         }
         true
     }

@@ -77,3 +77,24 @@ fn one_network_of_ipv6_is_one_source() {
     assert_eq!(of("::ffff:10.0.2.2"), of("10.0.2.2"));
     assert_ne!(of("10.0.2.2"), of("10.0.2.3"));
 }
+
+#[test]
+fn a_greedy_host_keeps_nobody_of_its_own_ipv6_link_out() {
+    for (shaken, most) in [(false, HANDSHAKES_PER_SOURCE), (true, PER_SOURCE)] {
+        let limit = Arc::new(ConnectionLimit::default());
+        let enter = |address: &str| {
+            let place = ConnectionLimit::enter(&limit, address.parse().unwrap())?;
+            if shaken {
+                place.shake_hands();
+            }
+            Some(place)
+        };
+        let held: Vec<_> = (0..1000).map_while(|_| enter("fd00::66")).collect();
+        assert_eq!(held.len(), most);
+        let operator = enter("fd00::2").expect("the operator gets in");
+        assert!(held[0].lost.is_cancelled());
+        assert!(enter("fd00::66").is_none());
+        assert!(!operator.lost.is_cancelled());
+        assert_eq!(limit.lock().all.len(), most, "the link has no more for it");
+    }
+}
