@@ -1,12 +1,12 @@
 //! What goes wrong with another version of the system, and with the site around it, costs no machine.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use qemu_tests::{
-    Deadline, Image, Server, UPGRADED, Workshop, machinectl, machinectl_fails, release, upgradable,
-    upgrade,
+    Deadline, Image, Server, UPGRADED, Workshop, machinectl, machinectl_fails, release, run,
+    upgradable, upgrade,
 };
 
 /// Somebody has used the boot loader's partition for something else.
@@ -20,6 +20,23 @@ const LEFTOVER: &str = "v=/sys/firmware/efi/efivars/LoaderEntryDefault-4a67b082-
 
 /// As a power cut in the trial, once the agent is there.
 const CUT: &str = "until systemctl -q is-active machined-trial; do sleep 0.2; done; sleep 4; echo b >/proc/sysrq-trigger";
+
+/// The serial numbers of the disks that boot loader, state and etcd's data are taken from.
+const DISKS: &str = "for p in esp etcd state; do p=$(readlink -f /dev/machined/$p); cat /sys/class/block/${p##*/}/../device/serial; done";
+
+/// Another disk that the same version was installed on: all partitions have the same names, and those of `/usr` the same ids.
+fn installed_too(image: &Image, home: &Path) -> anyhow::Result<PathBuf> {
+    const MAKE: &str = r#"cd "$INTO" && cp --sparse=always "$IMAGE/disk.raw" twin.raw && truncate -s 12G twin.raw &&
+        sfdisk -q --relocate gpt-bak-std twin.raw &&
+        sfdisk -q --part-uuid twin.raw 1 7e57d15c-0000-4000-8000-000000000001 &&
+        printf 'size=3GiB, name=etcd\nname=state, type=4D21B016-B534-45C2-A9FB-5C16E091FD2D\n' | sfdisk -q --append twin.raw &&
+        qemu-img create -q -f qcow2 -F raw -b twin.raw twin.qcow2"#;
+    let folder = image.folder().canonicalize()?;
+    let places = [("INTO", home), ("IMAGE", &folder)];
+    let made = run(Path::new("sh"), &["-c", MAKE], &places, 120)?;
+    ensure!(made.code == 0, "{}", made.stderr);
+    Ok(home.join("twin.qcow2"))
+}
 
 /// From the last answer of this boot to the first of the next one.
 fn away(
@@ -65,14 +82,13 @@ fn away(
 fn a_machine_comes_back_from_each_fault() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("upgrade-faults")?);
     let home = shop.path();
-    // Beside its disk there is another one with the same partitions, which have the same names and ids.
-    let twin = home.join("twin.qcow2");
-    image.disk(&twin)?;
     let server = Server {
-        data: Some(twin),
+        data: Some(installed_too(&image, home)?),
         ..Server::default()
     };
     let (mut machine, node, _) = upgradable(&image, &shop, server)?;
+    let disks = machine.sh(DISKS, 60)?;
+    ensure!(disks.split_whitespace().eq(["disk"; 3]), "{disks}");
     machine.sh(FULL, 300)?;
     let good = release("0.0.1")?;
     let refused = machinectl_fails(home, &["upgrade", &good, "-n", &node], UPGRADED)?;
