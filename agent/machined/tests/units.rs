@@ -34,6 +34,17 @@ const BOUNDS: [(&str, f32); 25] = [
     ("machined-etcd-restore.service", 1.4),
 ];
 
+#[test]
+fn the_threat_model_has_a_reason_for_each_capability_of_the_agent() {
+    let named = |text: &'static str| -> std::collections::BTreeSet<_> {
+        let words = text.split(['`', ' ', '=', '\n']);
+        words.filter(|word| word.starts_with("CAP_")).collect()
+    };
+    let given = named(include_str!("../dist/machined.service"));
+    assert!(!given.is_empty(), "a unit that names none has all");
+    assert_eq!(named(include_str!("../../../docs/threat-model.md")), given);
+}
+
 mod exposure {
     /// With the machine's own `systemd-analyze`.
     mod real {

@@ -37,3 +37,34 @@ fn rules_beside(control_planes: &[&str], role: &str, machine: &str, cluster: &st
         .expose()
         .to_owned()
 }
+
+#[test]
+fn the_threat_model_has_the_ports_that_are_open() {
+    let mut table = "| role | to everybody | to nodes |\n|---|---|---|\n".to_owned();
+    let members = "  etcd:\n    members: [10.9.0.1]\n";
+    for (role, cluster) in [("controlplane", ""), ("worker", ""), ("etcd", members)] {
+        let rules = rules(role, "", cluster);
+        let (mut everybody, mut nodes) = (Vec::new(), Vec::new());
+        let accepted = rules
+            .lines()
+            .filter_map(|rule| rule.strip_suffix(" accept"));
+        for (from, ports) in accepted.filter_map(|rule| rule.split_once(" dport ")) {
+            let protocol = match from.rsplit(' ').next().unwrap() {
+                "th" => "tcp and udp",
+                protocol => protocol,
+            };
+            let open = format!("{protocol} {}", ports.trim_matches(['{', ' ', '}']));
+            let to = if from.contains("@nodes") {
+                &mut nodes
+            } else {
+                &mut everybody
+            };
+            if !to.contains(&open) {
+                to.push(open);
+            }
+        }
+        let (everybody, nodes) = (everybody.join("; "), nodes.join("; "));
+        table.push_str(&format!("| `{role}` | {everybody} | {nodes} |\n"));
+    }
+    crate::testing::stands_in_the_manual("threat-model.md", "ports", &table);
+}
