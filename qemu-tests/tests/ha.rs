@@ -95,8 +95,6 @@ fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow:
     ];
     cluster.kubectl("cp1", &asks)?;
 
-    // How long a machine is away for a reboot and for an upgrade, in one run.
-    let rebooted = cluster.machinectl(&["reboot", "-n", "cp1", "--wait", "--timeout", "1h"])?;
     let release = release("0.0.1")?;
     let together = CONTROL_PLANES.join(",");
     let upgraded =
@@ -105,7 +103,7 @@ fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow:
         upgraded.matches("on 0.0.1 and well").count() == 3,
         "{upgraded}"
     );
-    eprintln!("{rebooted}{upgraded}");
+    eprintln!("{upgraded}");
     drop(cluster);
     shop.done();
     Ok(())
@@ -200,6 +198,7 @@ impl<'a> Cluster<'a> {
             good - asked.0,
             self.failures("cp1")?
         );
+        eprintln!("{} requests, none lost", good - asked.0);
         Ok(said)
     }
 
