@@ -1,6 +1,6 @@
 #!/bin/bash
 # releases.sh FOLDER VERSION...: what stories of upgrades go over to. These versions are whole; the others are the first of them with
-# something wrong, and signed all the same.
+# something wrong, and signed all the same. "half" is made of the last.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")/../image
 . "$here/lib.sh"
@@ -65,7 +65,7 @@ signed hang
 with module_blacklist=dm_verity
 signed no-usr
 
-whole
+tar -C "$work" -xf "$folder/${!#}.release"
 truncate -s "$(($(stat -c %s "$work/kernel.efi") / 2))" "$work/kernel.efi"
 signed half
 

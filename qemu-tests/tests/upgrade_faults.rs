@@ -88,7 +88,8 @@ fn a_machine_comes_back_from_each_fault() -> anyhow::Result<()> {
     };
     let (mut machine, node, _) = upgradable(&image, &shop, server)?;
     let disks = machine.sh(DISKS, 60)?;
-    ensure!(disks.split_whitespace().eq(["disk"; 3]), "{disks}");
+    let own = disks.lines().filter(|serial| serial.trim() == "disk");
+    ensure!(own.count() == 3, "{disks}");
     machine.sh(FULL, 300)?;
     let good = release("0.0.1")?;
     let refused = machinectl_fails(home, &["upgrade", &good, "-n", &node], UPGRADED)?;
@@ -97,9 +98,13 @@ fn a_machine_comes_back_from_each_fault() -> anyhow::Result<()> {
     machine.sh(ROOM, 60)?;
     machine.sh(LEFTOVER, 30)?;
 
-    for name in ["half", "damaged", "emergency"] {
-        comes_back(home, &node, name, "it did not start")?;
+    for name in ["damaged", "emergency"] {
+        comes_back(home, &node, name, "0.0.0", "it did not start")?;
     }
+    // Three in a row, the second of which goes back: to a version that an upgrade has brought, on the other half of the disk.
+    upgrade(home, &node, "0.0.1")?;
+    comes_back(home, &node, "half", "0.0.1", "it did not start")?;
+    upgrade(home, &node, "0.0.2")?;
     machine.cut_power();
     shop.done();
     Ok(())
@@ -117,17 +122,17 @@ fn a_machine_comes_back_from_what_stops_or_lacks_its_agent() -> anyhow::Result<(
             "containerd.service, machined.service do not run",
         ),
     ] {
-        comes_back(shop.path(), &node, name, why)?;
+        comes_back(shop.path(), &node, name, "0.0.0", why)?;
     }
     machine.cut_power();
     shop.done();
     Ok(())
 }
 
-fn comes_back(home: &Path, node: &str, name: &str, why: &str) -> anyhow::Result<()> {
+fn comes_back(home: &Path, node: &str, name: &str, to: &str, why: &str) -> anyhow::Result<()> {
     let bad = release(name)?;
     let left = machinectl_fails(home, &["upgrade", &bad, "-n", node], UPGRADED)?;
-    let told = format!("went back to version 0.0.0: {why}");
+    let told = format!("went back to version {to}: {why}");
     ensure!(left.stderr.contains(&told), "{name}: {}", left.stderr);
     Ok(())
 }
