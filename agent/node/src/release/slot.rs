@@ -110,6 +110,11 @@ impl Idle {
                 .await
                 .with_context(|| format!("call partition {} of {disk} {name}", self.number))?;
         }
+        // The agent knows versions by what udev knows, and is asked to start one the moment that this has ended.
+        let node = self.node.display().to_string();
+        programs::run("udevadm", &["trigger", "--settle", &node], "", TABLE)
+            .await
+            .with_context(|| format!("have udev read the name of {node}"))?;
         Ok(())
     }
 }
