@@ -18,8 +18,12 @@ const ROOM: &str = "mount /dev/machined/esp /run/look && rm /run/look/photos && 
 const LEFTOVER: &str = "v=/sys/firmware/efi/efivars/LoaderEntryDefault-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f; \
     printf '\\7\\0\\0\\0m\\0a\\0c\\0h\\0i\\0n\\0e\\0d\\0-\\0*\\0\\0\\0' >$v && test -s $v";
 
-/// As a power cut in the trial, once the agent is there.
-const CUT: &str = "until systemctl -q is-active machined-trial; do sleep 0.2; done; sleep 4; echo b >/proc/sysrq-trigger";
+/// As a power cut in the trial, once that has counted this start itself, in place of the boot loader.
+fn cut(start: u8) -> String {
+    format!(
+        "until grep -qs '\"starts\":{start}' /var/lib/machined/trial; do sleep 0.2; done; echo b >/proc/sysrq-trigger"
+    )
+}
 
 /// The serial numbers of the disks that boot loader, state and etcd's data are taken from.
 const DISKS: &str = "for p in esp etcd state; do p=$(readlink -f /dev/machined/$p); cat /sys/class/block/${p##*/}/../device/serial; done";
@@ -146,8 +150,8 @@ fn power_cuts_are_no_fault_and_versions_follow_each_other() -> anyhow::Result<()
         let asked = scope.spawn(|| upgrade(home, &node, "0.0.1"));
         // The order itself restarts it, and then the power goes three times while the version proves itself.
         machine.restarts_by("true", UPGRADED)?;
-        for _ in 0..3 {
-            machine.restarts_by(CUT, UPGRADED)?;
+        for start in 1..=3 {
+            machine.restarts_by(&cut(start), UPGRADED)?;
         }
         asked.join().map_err(|_| anyhow::anyhow!("machinectl"))?
     })?;
