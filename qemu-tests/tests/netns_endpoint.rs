@@ -39,14 +39,16 @@ fn the_virtual_ip_follows_readiness() -> anyhow::Result<()> {
     let asker = Asker::start();
     let at = cluster.at(&third)?;
     cluster.machinectl(&["reboot", "-n", &at], 60)?;
-    moved(&mut cluster, &third)?;
+    let fourth = moved(&mut cluster, &third)?;
+    let faults = gave_up(&mut cluster, &fourth)?;
     cluster.rebooted(&third, 180)?;
     asker.end("it was told to reboot")?;
 
     until_ready(&mut cluster)?;
-    // Who comes back does not take it back. An election that lasts may have moved it once more.
+    // Who comes back does not take it back. It may be given it: an election that lasts, or a busy host, makes the holder unready.
     let last = held(&mut cluster)?;
-    ensure!(last != third, "{third} took it back");
+    let given = gave_up(&mut cluster, &fourth)? > faults;
+    ensure!(last != third || given, "{third} took it back");
     // The agent may go and come: the address stays, and still follows the API server.
     cluster.node(&last)?.kill("machined.service")?;
     cluster.node(&last)?.kill("kube-apiserver")?;
@@ -55,6 +57,15 @@ fn the_virtual_ip_follows_readiness() -> anyhow::Result<()> {
     led_elsewhere(&mut cluster)?;
     cluster.done();
     Ok(())
+}
+
+/// How often this machine's keepalived has withdrawn because its API server was not ready.
+fn gave_up(cluster: &mut Cluster, name: &str) -> anyhow::Result<usize> {
+    let log = cluster
+        .node(name)?
+        .path("/var/log/keepalived.service.log")?;
+    let log = std::fs::read_to_string(log).context("read keepalived's log")?;
+    Ok(log.matches("Entering FAULT STATE").count())
 }
 
 /// The one holder.
