@@ -9,15 +9,12 @@ use machine_config::{KubernetesVersion, MachineConfig, Program};
 use machine_node::boot::boot_id;
 use machine_node::conditions::{Condition, Kind};
 use machine_node::ledger::{Entry, Extras, Ledger, Ran, RefusedSettings};
+use machine_plan::judge::{Evidence, Terms, Verdict};
 use machine_plan::observed::{Observed, Probe};
 use machine_plan::stages::Stage;
 
 use crate::status::StageStatus;
 use crate::watch::Looping;
-
-/// Who is up for so long without a restart has taken what it was given: kubelet starts a container that ends at once
-/// three times within 70 s.
-const CALM: Duration = Duration::from_secs(180);
 
 /// What is known of it.
 pub struct Fallback {
@@ -102,7 +99,7 @@ impl Fallback {
     pub fn pause(&self, now: Instant) -> Option<Duration> {
         let waits = self.up.iter();
         let waits = waits.filter(|(program, up)| !self.has_run(**program, up.generation));
-        let left = |up: &Up| CALM.saturating_sub(now.duration_since(up.since));
+        let left = |up: &Up| Terms::SETTINGS.left(&Evidence::Works, now.duration_since(up.since));
         waits.map(|(_, up)| left(up)).min()
     }
 
@@ -140,7 +137,9 @@ impl Fallback {
             }
             if let Some(running) = looping(program) {
                 self.up.remove(&program);
-                if !self.changed.contains(&program) {
+                let verdict =
+                    Terms::SETTINGS.judge(&Evidence::Fails(running.name.clone()), Duration::ZERO);
+                if matches!(verdict, Some(Verdict::Sick(_))) && !self.changed.contains(&program) {
                     self.ends(program, entry, running);
                 }
                 continue;
@@ -164,7 +163,8 @@ impl Fallback {
                 since,
             };
             self.up.insert(program, up);
-            if now.duration_since(since) >= CALM && !self.has_run(program, generation) {
+            let verdict = Terms::SETTINGS.judge(&Evidence::Works, now.duration_since(since));
+            if verdict == Some(Verdict::Well) && !self.has_run(program, generation) {
                 let ran = Ran::on(generation, self.image);
                 self.kept.ran.insert(program.name().to_owned(), ran);
             }

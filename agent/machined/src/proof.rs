@@ -6,18 +6,13 @@ use std::time::{Duration, Instant};
 
 use machine_node::ledger::{Ledger, Witnesses};
 use machine_node::{boot, neighbours};
+use machine_plan::judge::{Evidence, Terms, Verdict};
 
 use crate::status::Board;
 use crate::wake::Wake;
 
 /// Between two looks for something to prove. One costs microseconds.
 const LOOK: Duration = Duration::from_secs(10);
-
-/// By then the new network is there, and the kernel has forgotten who answered by the old one.
-const SETTLES: Duration = Duration::from_secs(50);
-
-/// Switches take most of a minute to let a port in, twice where it is a bond.
-const PATIENCE: Duration = Duration::from_secs(240);
 
 /// Runs until it is dropped.
 pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
@@ -32,7 +27,12 @@ pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
             Some((same, began)) if same == number => began,
             _ => since.insert((number, Instant::now())).1,
         };
-        if began.elapsed() < SETTLES {
+
+        // An answer by the old network would make the kernel remember it for longer.
+        if !Terms::NETWORK
+            .left(&Evidence::Works, began.elapsed())
+            .is_zero()
+        {
             continue;
         }
         let now = neighbours::witnesses(&ledger).await;
@@ -51,21 +51,18 @@ fn judge(
     passed: Duration,
 ) -> bool {
     let object = format!("generation {number}");
-    let missing = now.missing(before);
-    if missing.is_empty() {
-        match ledger.confirm(Some(number)) {
-            Ok(_) => drop(board.emit(
-                "config",
-                object,
-                "its network is proven: who answered before does so now",
-            )),
-            Err(error) => tracing::warn!("cannot keep {object}: {error}"),
+    let missing = match Terms::NETWORK.judge(&now.evidence(before), passed) {
+        None => return false,
+        Some(Verdict::Sick(why) | Verdict::CannotTell(why)) => why,
+        Some(Verdict::Well) => {
+            let proven = "its network is proven: who answered before does so now";
+            match ledger.confirm(Some(number)) {
+                Ok(_) => drop(board.emit("config", object, proven)),
+                Err(error) => tracing::warn!("cannot keep {object}: {error}"),
+            }
+            return false;
         }
-        return false;
-    }
-    if passed < PATIENCE {
-        return false;
-    }
+    };
     match ledger.take_back(number) {
         Ok(back) => {
             let why =
@@ -86,6 +83,8 @@ mod tests {
     use super::*;
     use machine_node::ledger::Acceptance;
     use machine_node::testing::cluster::{cluster, configured};
+
+    const PATIENCE: Duration = Duration::from_secs(240);
 
     const BOTH: Witnesses = Witnesses {
         ipv4: true,

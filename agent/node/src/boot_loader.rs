@@ -12,7 +12,6 @@ use anyhow::{Context, ensure};
 use machine_plan::starts::{self, Proof, Start};
 
 use crate::durable;
-use crate::ledger::Witnesses;
 
 /// Below the partition.
 const ENTRIES: &str = "loader/entries";
@@ -126,15 +125,6 @@ pub fn forget_earlier(root: &Path) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Whom a start that is tried has to hear.
-pub fn heard(witnesses: Witnesses) -> starts::Heard {
-    starts::Heard {
-        ipv4: witnesses.ipv4,
-        ipv6: witnesses.ipv6,
-        control_plane: witnesses.control_plane,
-    }
 }
 
 #[cfg(test)]

@@ -51,12 +51,7 @@ pub async fn run() -> anyhow::Result<()> {
     let running = command_line();
     let usr = esp::usr_hash(&running).unwrap_or_default();
     let image = esp::kernel_image(esp.path(), usr)?;
-    put(
-        esp.path(),
-        &image,
-        &wanted,
-        boot_loader::heard(neighbours::gateways().await),
-    )
+    put(esp.path(), &image, &wanted, neighbours::gateways().await)
 }
 
 /// The same for a disk that a machine is installed on, by the partition of its boot loader.
@@ -68,7 +63,7 @@ pub async fn install(partition: &Path, wanted: &[String]) -> anyhow::Result<()> 
     let Some(image) = esp::kernel_images(esp.path()).pop() else {
         bail!("there is no kernel image beside the boot loader");
     };
-    let heard = boot_loader::heard(neighbours::gateways().await);
+    let heard = neighbours::gateways().await;
     put(esp.path(), &image, &wanted.join(" "), heard)
 }
 

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use machine_plan::judge::{Evidence, Terms, Verdict};
 use machine_plan::release::Version;
 use machine_plan::starts::{self, Proof, Start};
-use machine_plan::trial::{DARK, DEAF, Verdict, Works, judge};
+use machine_plan::trial::Works;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 
@@ -259,7 +260,7 @@ pub async fn works(heard: Witnesses) -> Works {
         }
     }
     Works {
-        heard: boot_loader::heard(heard),
+        heard,
         units: UNITS.iter().zip(&seen).filter_map(runs).collect(),
         serves,
     }
@@ -293,9 +294,9 @@ pub async fn run() -> anyhow::Result<()> {
     // Without it nobody could order anything else.
     before.units.insert(AGENT.to_owned());
     let ledger = Ledger::open(Path::new("/var/lib/machined/ledger"), boot::clock()).ok();
-    let silence = match start.what.version {
-        Some(_) => DARK,
-        None => DEAF,
+    let terms = match start.what.version {
+        Some(_) => Terms::SYSTEM,
+        None => Terms::KERNEL_ARGUMENTS,
     };
     let began = Instant::now();
     let mut last = String::new();
@@ -305,17 +306,18 @@ pub async fn run() -> anyhow::Result<()> {
             Some(ledger) => neighbours::witnesses(ledger).await,
             None => neighbours::gateways().await,
         };
-        match judge(&before, &works(heard).await, began.elapsed(), silence) {
-            Verdict::Well => break (true, String::new()),
-            Verdict::Waits(why) if why == last => {}
-            Verdict::Waits(why) => {
+        let evidence = works(heard).await.evidence(&before);
+        match (terms.judge(&evidence, began.elapsed()), evidence) {
+            (Some(Verdict::Well), _) => break (true, String::new()),
+            (None, Evidence::Fails(why) | Evidence::Silence(why)) if why != last => {
                 tracing::info!("{} has to prove itself: {why} yet", described(&start));
                 record.waits.clone_from(&why);
                 record.told_of(&start);
                 last = why;
             }
-            Verdict::Sick(why) => break (false, why),
-            Verdict::Silent(why) => {
+            (None, _) => {}
+            (Some(Verdict::Sick(why)), _) => break (false, why),
+            (Some(Verdict::CannotTell(why)), _) => {
                 break (false, format!("{why}, which may not be its fault"));
             }
         }

@@ -11,6 +11,7 @@ pub mod disks;
 pub mod etcd_health;
 pub mod facts;
 pub mod files;
+pub mod judge;
 pub mod maintenance_lock;
 pub mod membership;
 pub mod observed;

@@ -1,21 +1,12 @@
-//! Whether a start that is tried is a good one: another version, or other arguments for the kernel. Only what the machine could do
+//! Evidence about a start that is tried: another version, or other arguments for the kernel. Only what the machine could do
 //! before the restart counts against it, and what depends on others only while those are heard.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::judge::Evidence;
 use crate::starts::Heard;
-
-/// For how long something may be missing.
-const PATIENCE: Duration = Duration::from_secs(600);
-
-/// For how long nobody may be heard with another version: a site that comes back from a power cut has its routers last.
-pub const DARK: Duration = Duration::from_secs(3600);
-
-/// And with other arguments for the kernel, which are there to change hardware.
-pub const DEAF: Duration = Duration::from_secs(240);
 
 /// What a machine does.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -29,54 +20,43 @@ pub struct Works {
     pub serves: BTreeSet<String>,
 }
 
-/// What is to be done about a start.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    /// Keep it.
-    Well,
-    /// It is too early to say, and this is missing.
-    Waits(String),
-    /// Go back: this is what the one before could do.
-    Sick(String),
-    /// Go back, and blame nobody: nobody was heard for so long.
-    Silent(String),
-}
-
-/// `passed`: since this start. `silence`: for how long nobody may be heard.
-pub fn judge(before: &Works, now: &Works, passed: Duration, silence: Duration) -> Verdict {
-    let units: Vec<_> = before.units.difference(&now.units).collect();
-    let silent = missing(before.heard, now.heard);
-    let server = before.serves.difference(&now.serves).next();
-    let (missing, patience) = match (units.as_slice(), silent, server) {
-        ([], None, None) => return Verdict::Well,
-        ([unit], ..) => (format!("{unit} does not run"), PATIENCE),
-        // Without the others etcd has no quorum, and the API server no etcd.
-        ([], Some(silent), _) => (silent.to_owned(), silence),
-        ([], None, Some(server)) => (format!("{server} does not answer"), PATIENCE),
-        (several, ..) => {
-            let names: Vec<_> = several.iter().map(|unit| unit.as_str()).collect();
-            (format!("{} do not run", names.join(", ")), PATIENCE)
+impl Works {
+    /// What it shows, beside what the machine did before.
+    pub fn evidence(&self, before: &Self) -> Evidence {
+        let units: Vec<_> = before
+            .units
+            .difference(&self.units)
+            .map(String::as_str)
+            .collect();
+        let server = before.serves.difference(&self.serves).next();
+        match (units.as_slice(), self.heard.evidence(before.heard), server) {
+            ([], Evidence::Works, Some(server)) => {
+                Evidence::Fails(format!("{server} does not answer"))
+            }
+            // Without the others etcd has no quorum, and the API server no etcd.
+            ([], heard, _) => heard,
+            ([unit], ..) => Evidence::Fails(format!("{unit} does not run")),
+            (several, ..) => Evidence::Fails(format!("{} do not run", several.join(", "))),
         }
-    };
-    if passed < patience {
-        return Verdict::Waits(missing);
-    }
-    match (units.is_empty(), silent) {
-        (true, Some(_)) => Verdict::Silent(missing),
-        _ => Verdict::Sick(missing),
     }
 }
 
-fn missing(before: Heard, now: Heard) -> Option<&'static str> {
-    let gone = [
-        (before.ipv4 && !now.ipv4, "no IPv4 gateway answers"),
-        (before.ipv6 && !now.ipv6, "no IPv6 gateway answers"),
-        (
-            before.control_plane && !now.control_plane,
-            "no other control plane answers",
-        ),
-    ];
-    gone.into_iter().find(|(is, _)| *is).map(|(_, why)| why)
+impl Heard {
+    /// Whether any neighbour answers.
+    pub const fn any(self) -> bool {
+        self.ipv4 || self.ipv6 || self.control_plane
+    }
+
+    /// What it shows, beside the neighbours that answered before.
+    pub fn evidence(self, before: Self) -> Evidence {
+        let silent = match () {
+            () if before.ipv4 && !self.ipv4 => "no IPv4 gateway answers",
+            () if before.ipv6 && !self.ipv6 => "no IPv6 gateway answers",
+            () if before.control_plane && !self.control_plane => "no other control plane answers",
+            () => return Evidence::Works,
+        };
+        Evidence::Silence(silent.to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -98,45 +78,32 @@ mod tests {
     #[test]
     fn only_what_worked_before_counts_and_a_dark_site_blames_nobody() {
         let before = works(&["machined", "kubelet"], &["etcd"], true);
-        let (early, late, hours) = (Duration::from_secs(60), PATIENCE, DARK);
-        assert_eq!(judge(&before, &before, early, DARK), Verdict::Well);
-        let more = works(&["containerd", "machined", "kubelet"], &["etcd"], true);
-        assert_eq!(judge(&before, &more, early, DARK), Verdict::Well);
+        let fails = |why: &str| Evidence::Fails(why.to_owned());
+        for (now, evidence) in [
+            (before.clone(), Evidence::Works),
+            (
+                works(&["containerd", "machined", "kubelet"], &["etcd"], true),
+                Evidence::Works,
+            ),
+            (
+                works(&["machined"], &[], false),
+                fails("kubelet does not run"),
+            ),
+            (works(&[], &[], true), fails("kubelet, machined do not run")),
+            // etcd cannot serve where nobody is heard.
+            (
+                works(&["machined", "kubelet"], &[], false),
+                Evidence::Silence("no IPv4 gateway answers".into()),
+            ),
+            (
+                works(&["machined", "kubelet"], &[], true),
+                fails("etcd does not answer"),
+            ),
+        ] {
+            assert_eq!(now.evidence(&before), evidence, "{now:?}");
+        }
         // A fault that the machine had before is no reason to go back.
-        assert_eq!(
-            judge(&works(&[], &[], false), &works(&[], &[], false), late, DARK),
-            Verdict::Well
-        );
-
-        let no_kubelet = works(&["machined"], &[], false);
-        assert_eq!(
-            judge(&before, &no_kubelet, early, DARK),
-            Verdict::Waits("kubelet does not run".into())
-        );
-        assert_eq!(
-            judge(&before, &no_kubelet, late, DARK),
-            Verdict::Sick("kubelet does not run".into())
-        );
-
-        let nothing = Verdict::Waits("kubelet, machined do not run".into());
-        assert_eq!(judge(&before, &works(&[], &[], true), early, DARK), nothing);
-
-        // etcd cannot serve where nobody is heard.
-        let dark = works(&["machined", "kubelet"], &[], false);
-        assert_eq!(
-            judge(&before, &dark, late, DARK),
-            Verdict::Waits("no IPv4 gateway answers".into())
-        );
-        assert_eq!(
-            judge(&before, &dark, hours, DARK),
-            Verdict::Silent("no IPv4 gateway answers".into())
-        );
-        let silent = Verdict::Silent("no IPv4 gateway answers".into());
-        assert_eq!(judge(&before, &dark, DEAF, DEAF), silent);
-        let deaf = works(&["machined", "kubelet"], &[], true);
-        assert_eq!(
-            judge(&before, &deaf, late, DARK),
-            Verdict::Sick("etcd does not answer".into())
-        );
+        let broken = works(&[], &[], false);
+        assert_eq!(broken.evidence(&broken), Evidence::Works);
     }
 }

@@ -9,6 +9,9 @@ use sha2::Digest;
 
 use super::*;
 
+/// A program that is up for so long has taken what it was given.
+const CALM: Duration = Duration::from_secs(180);
+
 const IMAGE: &str = "v1.37.3";
 
 /// The control plane's document with this many pods, by the next generation.

@@ -5,6 +5,9 @@
 //! made the machine restart, it comes back with the last confirmed generation.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use machine_plan::judge::{Evidence, Terms};
 
 use super::Witnesses;
 use super::entry::{Entry, Mode, State};
@@ -26,8 +29,13 @@ pub(super) fn state(entry: &Entry, now: &Now) -> State {
 pub(super) fn left(entry: &Entry, now: &Now) -> u64 {
     match entry.generation.mode {
         Mode::Try { timeout_ms } if entry.generation.boot_id == now.boot_id => {
-            let end = entry.generation.boottime_ms.saturating_add(timeout_ms);
-            end.saturating_sub(now.boottime_ms)
+            let passed = now.boottime_ms.saturating_sub(entry.generation.boottime_ms);
+            let terms = Terms::confirmation(Duration::from_millis(timeout_ms));
+            let left = terms.left(
+                &Evidence::Silence(String::new()),
+                Duration::from_millis(passed),
+            );
+            u64::try_from(left.as_millis()).unwrap_or(u64::MAX)
         }
         _ => 0,
     }

@@ -11,15 +11,7 @@ use crate::durable;
 const VERSION: u32 = 1;
 
 /// Neighbours that a machine with a network hears from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Witnesses {
-    /// A gateway of a default route, for IPv4.
-    pub ipv4: bool,
-    /// The same for IPv6: neither stands for the other.
-    pub ipv6: bool,
-    /// Another control plane.
-    pub control_plane: bool,
-}
+pub type Witnesses = machine_plan::starts::Heard;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,23 +20,6 @@ struct Kept {
     ipv4: bool,
     ipv6: bool,
     control_plane: bool,
-}
-
-impl Witnesses {
-    /// Whether there is anybody.
-    pub fn any(self) -> bool {
-        self.ipv4 || self.ipv6 || self.control_plane
-    }
-
-    /// Those of `before` that are missing now, for a person; empty where none is.
-    pub fn missing(self, before: Self) -> &'static str {
-        match self {
-            _ if before.ipv4 && !self.ipv4 => "no IPv4 gateway answers",
-            _ if before.ipv6 && !self.ipv6 => "no IPv6 gateway answers",
-            _ if before.control_plane && !self.control_plane => "no other control plane answers",
-            _ => "",
-        }
-    }
 }
 
 /// Beside the generation's own file. What is damaged asks for nothing.
