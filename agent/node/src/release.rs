@@ -249,15 +249,40 @@ async fn stay() -> anyhow::Result<()> {
         return Ok(());
     };
     let there = boot_loader::all(esp.path())?;
-    match starts::first(&there).filter(|start| start.is_try() && start.what.version.is_some()) {
-        Some(start) => boot_loader::remove(esp.path(), start),
-        None => Ok(()),
+    if let Some(start) =
+        starts::first(&there).filter(|start| start.is_try() && start.what.version.is_some())
+    {
+        boot_loader::remove(esp.path(), start)?;
     }
+    let ordered = Record::last().filter(|record| record.boot == crate::boot::boot_id());
+    ordered.map_or(Ok(()), |record| record.called_off().keep())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_upgrade_that_was_called_off_is_neither_on_trial_nor_a_failure() {
+        let version = |text: &str| text.parse::<Version>().unwrap();
+        let ordered = Record {
+            to: Some(version("1.2.0")),
+            floor: version("1.0.0"),
+            raises_floor: version("1.2.0"),
+            ..Record::default()
+        };
+        let trying = |record: &Record| {
+            System {
+                trial: Some(record.clone()),
+                ..System::default()
+            }
+            .trying()
+        };
+        assert_eq!(trying(&ordered), ordered.to);
+        let left = ordered.called_off();
+        assert_eq!((trying(&left), left.floor()), (None, version("1.0.0")));
+        assert_eq!(left.seen_by(version("1.1.0"), false).outcome, None);
+    }
 
     #[test]
     fn the_other_version_is_told_by_its_partition() {

@@ -144,6 +144,16 @@ impl Record {
         record
     }
 
+    /// What is left of one that was ordered and taken back before the restart: nothing is tried, and the floor stays.
+    #[must_use]
+    pub fn called_off(&self) -> Self {
+        Self {
+            version: Self::VERSION,
+            floor: self.floor(),
+            ..Self::default()
+        }
+    }
+
     /// Notes how it is going, where it is about another version: other arguments for the kernel have no record. A disk that is full
     /// is no reason to go back, nor to stay.
     fn told_of(&self, start: &Start) {

@@ -181,11 +181,14 @@ impl Machine {
                 (_, None) => control.reboot().await,
                 (_, Some(version)) => {
                     // Right before it goes: until now any start was this version's.
-                    control.start_version(version).await?;
-                    let goes = control.reboot().await;
-                    match goes {
-                        Ok(()) => Ok(()),
-                        Err(why) => control.start_this_version().await.and(Err(why)),
+                    let goes = async {
+                        control.start_version(version).await?;
+                        control.reboot().await
+                    };
+                    let Err(why) = goes.await else { return Ok(()) };
+                    match control.start_this_version().await {
+                        Ok(()) => Err(why),
+                        Err(also) => Err(format!("{why}; {also}")),
                     }
                 }
             }

@@ -189,3 +189,30 @@ async fn a_config_says_whose_releases_count_too() {
     assert_eq!(answers.last().unwrap().percent, 100);
     assert!(folder.path().join("release/received.json").exists());
 }
+
+#[tokio::test]
+async fn a_version_that_the_boot_loader_cannot_be_given_is_taken_back() {
+    let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let (served, _folder) = machine(&key).await;
+    served.control.system.lock().unwrap().other = Some("1.2.0".parse().unwrap());
+    *served.control.stuck.lock().unwrap() = Some("no space left".to_owned());
+    let request = v1::UpgradeRequest {
+        version: "1.2.0".to_owned(),
+        force: true,
+        ..Default::default()
+    };
+    let mut client = client(&served, "machined:admin").await;
+    client.upgrade(request).await.unwrap();
+    let stays = async {
+        while served.shutdown.in_progress() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), stays)
+        .await
+        .expect("it stays");
+    assert_eq!(
+        served.control.done.lock().unwrap()[1..],
+        ["start this version", "stay"]
+    );
+}
