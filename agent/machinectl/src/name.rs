@@ -28,11 +28,13 @@ const SPEAKING: &[&str] = &[
     "logs",
     "plan",
     "reboot",
+    "rollback",
     "services",
     "shutdown",
     "status",
     "support",
     "token",
+    "upgrade",
     "version",
 ];
 
@@ -99,6 +101,10 @@ mod tests {
             begun(text, OTHER, Some("my lab")),
             "next: machinedctl -c 'my lab' events -n cp1, or machinedctl cluster list; this machinedctl knows it"
         );
+        for command in ["reboot", "rollback", "upgrade"] {
+            let told = begun(&format!("machinectl {command} -n cp2"), COMMON, Some("lab"));
+            assert_eq!(told, format!("machinectl -c lab {command} -n cp2"));
+        }
         let ours = crate::args::Cli::command();
         for name in SPEAKING {
             assert!(ours.find_subcommand(name).is_some(), "{name}");
