@@ -1,6 +1,6 @@
 #!/bin/bash
 # bench.sh MACHINED MACHINECTL [PART...]: makes the image with the agent as released and measures it against
-# its peers. Prints one table; says on stderr what it waits for. docs/operations/bench.md says how to read it.
+# its peers. Prints one table; says on stderr what it waits for. docs/bench.md says how to read it.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"

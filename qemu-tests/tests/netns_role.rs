@@ -87,7 +87,7 @@ fn one_at_a_time(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.machinectl(&["reboot", "-n", &second], 60)?;
     let refused = cluster.machinectl_ends(&["reboot", "-n", &third], 60)?;
     let why = &refused.stderr;
-    let told = why.contains("has the turn") || why.contains("voters would answer");
+    let told = why.contains("holds the maintenance lock") || why.contains("voters would answer");
     ensure!(refused.code != 0 && told, "{why}");
     cluster.rebooted("etcd2", 120)?;
     until_served(cluster, 60)?;

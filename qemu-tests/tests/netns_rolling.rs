@@ -61,7 +61,7 @@ fn told_all_at_once_they_go_one_at_a_time() -> anyhow::Result<()> {
                 .partition(|(_, ran)| ran.code == 0);
             waited += no
                 .iter()
-                .filter(|(_, ran)| ran.stderr.contains("has the turn"))
+                .filter(|(_, ran)| ran.stderr.contains("holds the maintenance lock"))
                 .count();
             goes = yes.into_iter().map(|(name, _)| name).collect();
             let why = no

@@ -1,7 +1,7 @@
 //! The documents as they are written, version 1. The comments here are the reference that users
 //! read: units, formats and defaults belong in them.
 //!
-//! Nothing here is checked beyond its shape; [`crate::machine`] holds the rules.
+//! Nothing here is checked beyond its shape; `rules/` holds the rules.
 
 mod backup;
 mod cluster;

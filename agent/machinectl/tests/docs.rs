@@ -176,11 +176,19 @@ fn broken(page: &Path, link: &str) -> Option<String> {
 #[test]
 fn links_between_documents_lead_somewhere() {
     let mut wrong = Vec::new();
-    let folders = ["", "docs", "docs/operations", "docs/decisions", "image"];
+    let folders = [
+        "",
+        "docs",
+        "docs/architecture",
+        "docs/operations",
+        "docs/decisions",
+        "image",
+    ];
     for page in folders.into_iter().flat_map(pages_in) {
         let text = std::fs::read_to_string(&page).unwrap();
         let links = text.split("](").skip(1);
-        wrong.extend(links.filter_map(|rest| broken(&page, rest.split(')').next().unwrap())));
+        wrong
+            .extend(links.filter_map(|rest| broken(&page, rest.split([')', ' ']).next().unwrap())));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
@@ -194,5 +202,33 @@ fn links_between_documents_lead_somewhere() {
         "docs/operations/etcd.md#none",
     ] {
         assert!(broken(&readme, missing).is_some(), "{missing}");
+    }
+}
+
+#[test]
+fn the_manuals_index_has_every_page() {
+    let index = std::fs::read_to_string(root().join("docs/operations/README.md")).unwrap();
+    for page in pages_in("docs/operations") {
+        let name = page.file_name().unwrap().to_str().unwrap();
+        assert!(
+            name == "README.md" || index.contains(&format!("]({name})")),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn what_the_readme_gives_as_proof_is_a_test() {
+    let readme = std::fs::read_to_string(root().join("README.md")).unwrap();
+    let link = regex::Regex::new(r#"\]\((\S+\.rs) "(\w+)"\)"#).unwrap();
+    let proofs: Vec<_> = link.captures_iter(&readme).collect();
+    assert!(proofs.len() >= 4, "{proofs:?}");
+    for proof in proofs {
+        let source = std::fs::read_to_string(root().join(&proof[1])).unwrap();
+        assert!(
+            source.contains(&format!("fn {}(", &proof[2])),
+            "{}",
+            &proof[0]
+        );
     }
 }

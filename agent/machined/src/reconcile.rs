@@ -1,4 +1,4 @@
-//! The one hand that changes the machine: look, plan, act, look again.
+//! Makes the machine what its config says: look, plan, act, look again.
 
 mod pace;
 

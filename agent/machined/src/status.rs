@@ -71,7 +71,7 @@ pub struct Event {
     pub number: u64,
     /// Milliseconds since the epoch.
     pub time_ms: i64,
-    /// "config", "stage", "action", "order", "condition" or "audit".
+    /// "config", "stage", "action", "order", "condition", "audit", "hardware", "install" or "upgrade".
     pub kind: &'static str,
     /// What it is about.
     pub object: String,

@@ -65,7 +65,7 @@ effects! {
     RemoveMember: Row::new("one that is not remembered", asked_of(CLUSTER), page::MEMBERS),
     AcquireLock: Row::new("one of two members", asked_of(TURN), page::MEMBERS),
     ReleaseLock: Row::new("one of two members", asked_of(TURN), page::MEMBERS),
-    DisarmAlarm: Row::new("of who is no member any more", asked_of(CLUSTER), page::MEMBERS),
+    DisarmAlarm: Row::new("of a former member", asked_of(CLUSTER), page::MEMBERS),
     DefragmentEtcd: Row::new("one member, which is full", asked_of(CLUSTER), page::MEMBERS),
     LeaveEtcd: Row::new("one of two members", [Green, Green, Green, Rule(CLUSTER), Rule(CLUSTER), Rule(CLUSTER)], page::MEMBERS),
     RestoreEtcd: played("from a snapshot", &scenes::restore_etcd(), None),

@@ -276,6 +276,29 @@ mod tests {
     }
 
     #[test]
+    fn the_least_disk_holds_what_the_image_puts_on_it() {
+        let number = |text: &str, key: &str| -> u64 {
+            let value = text
+                .split_whitespace()
+                .find_map(|word| word.strip_prefix(key));
+            value.unwrap().trim_end_matches('G').parse().unwrap()
+        };
+        let mib = |key| number(include_str!("../../../image/disk.sh"), key) << 20;
+        let gib = |text| number(text, "SizeMinBytes=") << 30;
+        // A table at each end.
+        let needed = (2 << 20)
+            + mib("esp=")
+            + 2 * (mib("slot=") + mib("tree="))
+            + gib(include_str!(
+                "../../../image/tree/usr/lib/repart.d/50-etcd.conf"
+            ))
+            + gib(include_str!(
+                "../../../image/tree/usr/lib/repart.d/60-state.conf"
+            ));
+        assert_eq!(LEAST, needed.next_multiple_of(1_000_000_000));
+    }
+
+    #[test]
     fn exactly_one_disk_may_be_meant_and_data_only_by_its_own_name() {
         let data = || Holds::Data("ext4 \"photos\"".to_owned());
         let stick = Disk {

@@ -127,7 +127,7 @@ impl MaintenanceLock {
         let since = u64::try_from(self.since).unwrap_or_default();
         let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(since);
         format!(
-            "{} has the turn, {}, since {}: one control plane at a time",
+            "{} holds the maintenance lock, {}, since {}: one control plane at a time",
             self.holder,
             self.what_for(),
             rfc3339(since)

@@ -87,7 +87,7 @@ impl ServingRequest {
     /// Why it is left alone.
     pub fn judged(&self, cluster: &KnownCluster<'_>) -> Result<&str, Left> {
         let Some(name) = self.node() else {
-            return never("who made it is no node");
+            return never("its requester is no node");
         };
         let asks = match &self.asks {
             Probe::Seen(asks) => asks,

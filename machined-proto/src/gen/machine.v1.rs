@@ -352,7 +352,7 @@ pub struct Event {
     pub number: u64,
     #[prost(int64, tag = "2")]
     pub time_ms: i64,
-    /// "config", "stage", "action", "order", "condition" or "audit".
+    /// "config", "stage", "action", "order", "condition", "audit", "hardware", "install" or "upgrade".
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]

@@ -48,7 +48,7 @@ pub(crate) struct BackupStoreSection {
     /// How many are kept there, 1 to 10000; as many as on a machine without it. 0: none is removed, as where the key may not
     /// delete and the bucket has a rule of its own.
     pub(crate) keep: Option<u32>,
-    /// Whom they are encrypted for before they are sent: public keys of `age`, `age1…`. Without any they are sent as they are.
+    /// The recipients that copies are encrypted for before they are sent: public keys of `age`, `age1…`. Without any they are sent as they are.
     #[serde(default)]
     pub(crate) recipients: Vec<String>,
 }

@@ -22,9 +22,9 @@ pub(crate) struct ClusterSection {
     /// load balancer, a name, or the address of the only control plane machine.
     pub(crate) control_plane_endpoint: String,
     /// Addresses of control plane machines, as far as they are known beforehand. A control plane that joins
-    /// asks there for the cluster's members of etcd before it asks at the endpoint, which nobody may
-    /// answer at yet; machines of role `etcd` let them in by it. The list may be incomplete or old: where nobody is
-    /// any more is asked in vain. But an
+    /// asks there for the cluster's members of etcd before it asks at the endpoint, which may not
+    /// answer yet; machines of role `etcd` let them in by it. The list may be incomplete or old: an address that is
+    /// no longer in use is asked in vain. But an
     /// address that is another host's by now has to go, for the firewall counts them all among the cluster's
     /// machines.
     #[serde(default)]
@@ -158,9 +158,9 @@ pub(crate) struct ApiServerSection {
     pub(crate) audit_policy: Option<String>,
     /// Settings of admission plugins, as PodSecurity's defaults: the text of an `AdmissionConfiguration`.
     pub(crate) admission_configuration: Option<String>,
-    /// Who may log in, as by OIDC: the text of an `AuthenticationConfiguration`; from Kubernetes 1.30 on.
+    /// Authenticators, such as OIDC: the text of an `AuthenticationConfiguration`; from Kubernetes 1.30 on.
     pub(crate) authentication_configuration: Option<String>,
-    /// Who decides on requests: the text of an `AuthorizationConfiguration`; from Kubernetes 1.30 on. `Node` and `RBAC` have
+    /// The chain of authorizers: the text of an `AuthorizationConfiguration`; from Kubernetes 1.30 on. `Node` and `RBAC` have
     /// to be among them.
     pub(crate) authorization_configuration: Option<String>,
     /// Where traces of requests go: the text of a `TracingConfiguration`.

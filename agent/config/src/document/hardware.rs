@@ -36,7 +36,7 @@ pub(crate) struct IscsiSection {
     /// Whether `iscsid` runs.
     #[serde(default)]
     pub(crate) enabled: bool,
-    /// Who the machine is to the storage, for example `iqn.2004-10.com.example:db1`. Without it: a name made of the cluster's id and
+    /// The machine's iSCSI initiator name, for example `iqn.2004-10.com.example:db1`. Without it: a name made of the cluster's id and
     /// the hostname, which stays when the machine is installed again.
     pub(crate) initiator_name: Option<String>,
 }

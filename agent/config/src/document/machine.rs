@@ -64,7 +64,7 @@ pub(crate) struct MachineSection {
     /// there when the config comes are gone through once more, as added.
     #[serde(default)]
     pub(crate) udev_rules: Vec<String>,
-    /// Has the machine restarted by its hardware when it hangs. Without it: nobody watches.
+    /// Has the machine restarted by its hardware when it hangs. Without it: no watchdog.
     pub(crate) watchdog: Option<WatchdogSection>,
     /// Lets pods use more memory than there is. Without it: there is no swap.
     pub(crate) swap: Option<SwapSection>,
@@ -144,7 +144,7 @@ pub(crate) struct TaintSection {
 }
 
 /// Where requests to the outside go. The cluster's own ranges, names and machines are asked directly by themselves. What a
-/// proxy wants to know of its user is `proxy` of the `ClusterSecrets`, which containerd alone is told.
+/// proxy wants to know of its user is `proxy` of the `ClusterSecrets`, which only containerd gets.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "OutgoingProxy")]

@@ -25,7 +25,7 @@ pub(crate) struct NetworkSection {
     /// Names or addresses of NTP servers. Without any: those that DHCP names, and else none.
     #[serde(default)]
     pub(crate) time_servers: Vec<String>,
-    /// Who may reach what on this machine.
+    /// Which sources may reach which ports of this machine.
     #[serde(default)]
     pub(crate) firewall: FirewallSection,
 }
@@ -117,7 +117,7 @@ pub(crate) struct RoutingRuleSection {
     pub(crate) priority: Option<u32>,
 }
 
-/// Who may reach what on this machine. Always admitted are the machine API, what the machine's role
+/// Which sources may reach which ports of this machine. Always admitted are the machine API, what the machine's role
 /// needs, what its pods send, and answers; nothing here takes any of it away.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]

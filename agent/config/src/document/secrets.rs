@@ -59,16 +59,16 @@ pub(crate) struct SecretsDocument {
     /// The key that came before `encryptionKey`, for Secrets that were written with it and not again since.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) previous_encryption_key: Option<Secret>,
-    /// Who nodes are to registries, by host (`registry.example:5000`). Pods that bring `imagePullSecrets` are others.
+    /// Credentials for registries, by host (`registry.example:5000`). Pods that bring `imagePullSecrets` are others.
     #[serde(default)]
     pub(crate) registries: BTreeMap<String, RegistryClientSection>,
-    /// Who machines are to the proxy in `machine.proxy`.
+    /// Credentials for the proxy in `machine.proxy`.
     pub(crate) proxy: Option<UserSection>,
-    /// Who machines are to the storage in `cluster.etcd.backup.s3`. For those with a member of etcd alone.
+    /// Credentials for the bucket in `cluster.etcd.backup.s3`. For those with a member of etcd alone.
     pub(crate) backup_store: Option<StoreClientSection>,
 }
 
-/// Who machines are to storage that speaks S3.
+/// Credentials for S3 storage.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "StoreClient")]
@@ -92,7 +92,7 @@ pub(crate) struct UserSection {
     pub(crate) password: Secret,
 }
 
-/// Who nodes are to a registry.
+/// Credentials for a registry.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "RegistryClient")]

@@ -95,7 +95,7 @@ pub const ROWS: &[Row] = &[
         program: "the agent itself",
         at_once: JUDGED,
         boot: SAME,
-        taken_out: "goes at once, and a name of the API server's certificate with the next boot; who the machine is never changes",
+        taken_out: "goes at once, and a name of the API server's certificate with the next boot; the machine's identity never changes",
         tests: &[CORPUS],
     },
     Row {
@@ -212,7 +212,7 @@ pub const ROWS: &[Row] = &[
         settings: &["machine.network.interfaces"],
         program: "systemd-networkd",
         at_once: "an MTU above the card's is the card's greatest, and an interface that no card is waits for one; \
-                  `machinectl logs systemd-networkd` tells. Where who answered before is silent then, the config before it comes back by itself",
+                  `machinectl logs systemd-networkd` tells. Where a gateway or control plane that answered before is silent then, the config before it comes back by itself",
         boot: SAME,
         taken_out: GONE,
         tests: &[CORPUS, FAULTS],

@@ -100,7 +100,7 @@ pub struct ConfigArgs {
     /// say.
     #[arg(long, value_name = "ENDPOINT")]
     pub endpoint: Option<String>,
-    /// An address of the machines' network that nobody has: the control planes hold it by turns.
+    /// An unused address of the machines' network: one control plane at a time holds it.
     #[arg(long, value_name = "ADDRESS")]
     pub virtual_ip: Option<String>,
     /// Control plane machines: HOSTNAME or HOSTNAME=ADDRESS, separated by commas.

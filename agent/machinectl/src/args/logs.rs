@@ -13,7 +13,7 @@ pub struct EventsArgs {
     /// Start at this event's number; without it at the oldest that is kept.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub from: u64,
-    /// Only this kind: config, stage, action, unit, order, condition or audit.
+    /// Only this kind: config, stage, action, order, condition, audit, hardware, install or upgrade.
     #[arg(long, value_name = "KIND")]
     pub kind: Option<String>,
     /// How to print; json prints one object a line.

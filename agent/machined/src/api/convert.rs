@@ -1,4 +1,4 @@
-//! The only place where the domain's words meet protobuf's.
+//! Errors, stages, conditions and events as protobuf has them.
 
 use machine_config::Problems;
 use machine_node::conditions::Condition;

@@ -1,4 +1,4 @@
-//! The machine API: who may ask what, and the only place where protobuf meets the domain.
+//! The machine API: its server, and which role may call what.
 //!
 //! A machine without a config runs [`maintain`]; one with a config runs [`serve`]. Both take the
 //! same listening socket, so the port never closes in between.

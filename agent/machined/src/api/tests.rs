@@ -414,7 +414,8 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
     let refused = admin.etcd_remove_member(request(3, false)).await;
     let why = refused.unwrap_err();
     assert!(
-        why.message().contains("cp2 has the turn, to leave etcd"),
+        why.message()
+            .contains("cp2 holds the maintenance lock, to leave etcd"),
         "{why}"
     );
     assert!(served.control.done.lock().unwrap().is_empty());

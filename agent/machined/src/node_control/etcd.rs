@@ -175,7 +175,7 @@ impl NodeControl {
         {
             Probe::Seen(seen) => Ok(Some(seen.maintenance_lock)),
             Probe::Absent => Ok(None),
-            Probe::Unreadable(why) => Err(format!("cannot tell whose turn it is: {why}")),
+            Probe::Unreadable(why) => Err(format!("cannot read the maintenance lock: {why}")),
         }
     }
 
@@ -281,7 +281,8 @@ impl NodeControl {
         match taken {
             Ok(true) => Ok(()),
             Ok(false) => Err(MustStay::Unclear(
-                "cannot take the turn: other machines take it again and again".to_owned(),
+                "cannot take the maintenance lock: other machines take it again and again"
+                    .to_owned(),
             )),
             // It may have been taken all the same: then the next try finds it.
             Err(error) => Err(MustStay::Unclear(machine_node::error::chain(&error))),
@@ -343,7 +344,7 @@ fn may_be_missed<'a>(
             Err(MustStay::Waits(why))
         }
         Stand::Unknown(why) => {
-            let why = format!("cannot tell whose turn it is: {why}");
+            let why = format!("cannot read the maintenance lock: {why}");
             Err(MustStay::Unclear(why))
         }
         stand => Ok(stand),

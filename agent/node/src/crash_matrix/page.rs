@@ -83,7 +83,7 @@ pub(super) const CLUSTER: &Why = &Why {
 
 pub(super) const TURN: &Why = &Why {
     word: "the key",
-    text: "The turn is one key of etcd, and one transaction that changes it only where it is as it was seen, \
+    text: "The maintenance lock is one key of etcd, and one transaction that changes it only where it is as it was seen, \
            synced by a quorum before it is acknowledged; this machine keeps nothing of it, and the next look \
            reads it by the quorum's word. So a power cut here is the agent's end and no more, and a request that \
            arrives late changes nothing that was taken since.",
@@ -103,7 +103,7 @@ pub(super) const LEASE: &Why = &Why {
 
 pub(super) const ELECTION: &Why = &Why {
     word: "the election",
-    text: "Who leads is nowhere kept: it is an election among voters, and one that is not done within etcd's \
+    text: "The leader is not stored: it is an election among voters, and one that is not done within etcd's \
            election timeout leaves the leader as it was. So a power cut here is that of a machine that leads, \
            or of one that does not.",
     tests: &[],
@@ -143,8 +143,8 @@ pub(super) const MEMORY: &Why = &Why {
 pub(super) const WHOLE: &Why = &Why {
     word: "whole or not",
     text: "The agent only begins it, and a unit does the work. What is not whole has a name of its own and goes with the next \
-           run; a copy counts once it is proven, and what is known of it is written last. Who was to take it and is gone keeps \
-           nobody else from it.",
+           run; a copy counts once it is proven, and what is known of it is written last. A machine that was to take it and is gone keeps \
+           no other from it.",
     tests: BACKUPS,
 };
 
@@ -219,7 +219,7 @@ is planned again; what was acknowledged as lasting is not done a second time aft
 
 *green*: the tests named in the last column have ended the effect there and compared the end: all files
 and their modes below `/etc`, `/run` and `/var/lib`, the hostname, our routes, the units' states, and
-what the stage says. Left out is a note in `/run/machined` that was being written: nobody reads it, and
+what the stage says. Left out is a note in `/run/machined` that was being written: nothing reads it, and
 it goes with the boot. Other words are rules, below.
 ";
 

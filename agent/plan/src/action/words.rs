@@ -48,6 +48,7 @@ impl Action {
             | Self::UpdateMember { id, name, .. } => {
                 format!("etcd member {name} ({id})")
             }
+            // Programs select events by it.
             Self::AcquireLock { .. } | Self::ReleaseLock { .. } => "the turn".to_owned(),
             Self::BackUpEtcd { .. } => "a copy of etcd's data".to_owned(),
             Self::DisarmAlarm { id, alarm, .. } => format!("alarm {alarm} of {id}"),
@@ -103,13 +104,21 @@ impl fmt::Display for Action {
                 maintenance_lock,
                 over,
             } if renews(maintenance_lock, over.as_ref()) => {
-                write!(f, "keep {object}, {}", maintenance_lock.what_for())
+                write!(
+                    f,
+                    "keep the maintenance lock, {}",
+                    maintenance_lock.what_for()
+                )
             }
             Self::AcquireLock {
                 maintenance_lock,
                 over,
             } => {
-                write!(f, "take {object}, {}", maintenance_lock.what_for())?;
+                write!(
+                    f,
+                    "take the maintenance lock, {}",
+                    maintenance_lock.what_for()
+                )?;
                 match over {
                     Some(seen) => write!(
                         f,
@@ -119,7 +128,7 @@ impl fmt::Display for Action {
                     None => Ok(()),
                 }
             }
-            Self::ReleaseLock { .. } => write!(f, "give {object} back"),
+            Self::ReleaseLock { .. } => write!(f, "release the maintenance lock"),
             Self::BackUpEtcd { take: true, .. } => write!(f, "take {object}"),
             Self::BackUpEtcd { .. } => write!(f, "send {object}"),
             Self::DisarmAlarm { why, .. } => write!(f, "take back {object}: {why}"),

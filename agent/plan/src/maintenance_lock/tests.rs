@@ -92,7 +92,7 @@ fn who_waits_is_told_for_whom_and_what_helps() {
     let maintenance_lock = maintenance_lock(2);
     assert_eq!(
         maintenance_lock.held(),
-        "cp2 has the turn, to restart etcd, since 2026-11-21T00:00:00Z: one control plane at a time"
+        "cp2 holds the maintenance lock, to restart etcd, since 2026-11-21T00:00:00Z: one control plane at a time"
     );
     assert!(
         maintenance_lock
@@ -126,7 +126,8 @@ fn beside_one_that_leaves_nobody_is_removed_whom_the_rest_needs() {
     };
     let why = refused(&three, &leaves(1)).unwrap();
     assert!(
-        why.starts_with("cp1 has the turn, to leave etcd") && why.contains("of 3 voters 1 answer"),
+        why.starts_with("cp1 holds the maintenance lock, to leave etcd")
+            && why.contains("of 3 voters 1 answer"),
         "{why}"
     );
     assert_eq!(refused(&five, &leaves(1)), None);

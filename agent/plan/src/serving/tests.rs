@@ -154,10 +154,10 @@ fn anything_else_is_left_alone_for_good() {
     let table: [(Change, &str); 18] = [
         (
             |r| r.username = "alice".to_owned(),
-            "who made it is no node",
+            "its requester is no node",
         ),
-        (|r| r.username = USER.to_owned(), "who made it is no node"),
-        (|r| r.groups.clear(), "who made it is no node"),
+        (|r| r.username = USER.to_owned(), "its requester is no node"),
+        (|r| r.groups.clear(), "its requester is no node"),
         // Another node's name, in one place or the other.
         (
             |r| r.username = "system:node:w2".to_owned(),
@@ -328,7 +328,7 @@ fn what_is_right_is_approved_and_the_rest_is_said_once() {
     };
     let mut observed = seen.planned(vec![alice, again, early, right()]);
     let all = actions(&observed, &seen.desired, NOW);
-    let said = "leave certificate request csr-1 of alice alone: who made it is no node";
+    let said = "leave certificate request csr-1 of alice alone: its requester is no node";
     let approve = "approve certificate request csr-1: node w1 serves with it";
     assert_eq!(words(&all), [approve, said]);
     assert!(matches!(&all[0], Action::ApproveServing { uid, .. } if uid == "1"));

@@ -23,7 +23,8 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     if seen.maintenance_lock.member != own.id {
         return Verdict::Settled;
     }
-    let keeps = |why: &str| Verdict::wait(format!("this machine keeps its turn: {why}"));
+    let keeps =
+        |why: &str| Verdict::wait(format!("this machine keeps the maintenance lock: {why}"));
     if observed.orders.going_down {
         return keeps("it goes down");
     }

@@ -45,7 +45,7 @@ pub(super) fn before(
         }
         Stand::Unknown(why) => {
             return Err(Verdict::wait(format!(
-                "{waits}: cannot tell whose turn it is: {why}"
+                "{waits}: cannot read the maintenance lock: {why}"
             )));
         }
         Stand::Ours(seen) => Some(seen),

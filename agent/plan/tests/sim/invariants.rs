@@ -220,7 +220,10 @@ impl World {
         if let Some(seen) = &self.cluster.maintenance_lock
             && self.cluster.find(seen.maintenance_lock.member).is_some()
         {
-            return Some(format!("{} has the turn", seen.maintenance_lock.holder));
+            return Some(format!(
+                "{} holds the maintenance lock",
+                seen.maintenance_lock.holder
+            ));
         }
         (0..self.machines.len()).find_map(|at| {
             let wish = self.machines[at].wish();

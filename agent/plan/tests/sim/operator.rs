@@ -197,7 +197,7 @@ impl World {
             since: machine.now,
             order: None,
         };
-        self.told(|| format!("    m{at} has the turn {how}"));
+        self.told(|| format!("    m{at} holds the maintenance lock {how}"));
         self.cluster.acquire_lock(&maintenance_lock, over)
     }
 

@@ -339,9 +339,12 @@ async fn who_leaves_or_discards_must_not_be_needed() {
     assert!(refused.message().contains(words), "{refused}");
     // Nor is it silent in another's turn.
     *served.control.members.lock().unwrap() = seen(&[Some(1), Some(1), Some(1)], true).listed();
-    *served.control.needed.lock().unwrap() = Some("cp2 has the turn".to_owned());
+    *served.control.needed.lock().unwrap() = Some("cp2 holds the maintenance lock".to_owned());
     let refused = client.etcd_leave(ask(true, false)).await.unwrap_err();
-    assert!(refused.message().contains("cp2 has the turn"), "{refused}");
+    assert!(
+        refused.message().contains("cp2 holds the maintenance lock"),
+        "{refused}"
+    );
     *served.control.needed.lock().unwrap() = None;
     // Two of before a recovery are no quorum to be kept, whichever cluster's member answers first.
     let mut before = seen(&[Some(1), Some(1), None], true).listed();

@@ -68,7 +68,7 @@ impl EtcdClient {
         at: &BTreeSet<IpAddr>,
         seen: &LockSeen,
     ) -> Result<(), NodeError> {
-        let fail = |why| failed("give back", "the turn".to_owned(), why);
+        let fail = |why| failed("release", "the maintenance lock".to_owned(), why);
         let mut client = self.voter(at).await.map_err(fail)?.client;
         let giving = Txn::new()
             .when([Compare::mod_revision(TURN, CompareOp::Equal, seen.revision)])
@@ -93,5 +93,5 @@ pub(super) fn held(kept: &[KeyValue]) -> Probe<LockSeen> {
 }
 
 fn not_taken(why: String) -> NodeError {
-    failed("take", "the turn".to_owned(), why)
+    failed("take", "the maintenance lock".to_owned(), why)
 }

@@ -373,7 +373,7 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
         (
             seen("other".to_owned()),
             &["a own own 100", "b cp2 b 100"],
-            "take the turn, to restart etcd",
+            "take the maintenance lock, to restart etcd",
         ),
         (
             seen("other".to_owned()),

@@ -6,7 +6,7 @@ use crate::stages::{Stage, verdict};
 
 const HERE: &str = "192.0.2.9";
 const WAITS: &str = "etcd is not restarted with what is new: without own";
-const CP_HAS: &str = "etcd is not restarted with what is new: cp has the turn";
+const CP_HAS: &str = "etcd is not restarted with what is new: cp holds the maintenance lock";
 
 /// What of etcd's manifest is there.
 #[derive(Debug, Clone, Copy)]
@@ -67,7 +67,7 @@ fn told(address: &str, voter: Option<bool>, file: File, rows: &[&str]) -> String
 #[test]
 fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
     let listed = "list etcd member own (a) at https://192.0.2.9:2380";
-    let kept = "keep the turn, to restart etcd, list etcd member own (a) at https://192.0.2.9:2380";
+    let kept = "keep the maintenance lock, to restart etcd, list etcd member own (a) at https://192.0.2.9:2380";
     let refused = "etcd is not restarted with what is new: without own only";
     for (file, rows, expected) in [
         (
@@ -105,7 +105,7 @@ fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
         (
             Changed,
             &["a own own 100", "b cp2 b 100", "c cp3 c 100"],
-            "keep the turn, to restart etcd, write /etc/kubernetes/manifests/etcd.yaml",
+            "keep the maintenance lock, to restart etcd, write /etc/kubernetes/manifests/etcd.yaml",
         ),
         (
             Right,

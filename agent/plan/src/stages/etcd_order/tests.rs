@@ -228,7 +228,7 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
     assert_eq!(maintenance_lock.order.as_deref(), Some("leave-7"));
     // Another has its turn, and may need this one's vote to be done with it; without data it has none.
     let other = locked_by(&seen, 2);
-    assert!(said(&other).starts_with("cannot leave etcd yet: cp2 has the turn"));
+    assert!(said(&other).starts_with("cannot leave etcd yet: cp2 holds the maintenance lock"));
     let mut off = other.clone();
     off.host
         .files
@@ -242,7 +242,7 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
     });
     assert_eq!(
         said(&seen),
-        "keep the turn, to leave etcd, take etcd member own (1) out, by order"
+        "keep the maintenance lock, to leave etcd, take etcd member own (1) out, by order"
     );
     seen.etcd.members = Probe::Seen(three(true).split_off(1));
     done(&mut seen);

@@ -308,7 +308,7 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
         let mut observed = member(members, seen(file, unit));
         observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(0));
         let its = said(&desired, &observed);
-        let does = its.strip_prefix("keep the turn, to restart etcd, ");
+        let does = its.strip_prefix("keep the maintenance lock, to restart etcd, ");
         assert_eq!(does.is_some(), restarts, "{its}");
         let does = does.unwrap_or(&its);
         assert!(does.starts_with(expected), "{expected}: {its}");
@@ -316,7 +316,7 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
         observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(1));
         let waits = said(&desired, &observed);
         match restarts {
-            true => assert!(waits.contains("cp1 has the turn"), "{waits}"),
+            true => assert!(waits.contains("cp1 holds the maintenance lock"), "{waits}"),
             false => assert!(waits.starts_with(expected), "{expected}: {waits}"),
         }
     }

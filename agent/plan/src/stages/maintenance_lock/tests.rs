@@ -152,17 +152,17 @@ fn what_takes_a_machine_away_has_its_turn_first() {
         };
         assert_eq!(
             says(Probe::Absent, false),
-            format!("take the turn, {purpose}")
+            format!("take the maintenance lock, {purpose}")
         );
         // An old one of its own serves as well, and is made to last.
         let own = says(maintenance_lock(1, Purpose::Reboot, 500), false);
-        assert_eq!(own, format!("keep the turn, {purpose}, {what}"));
+        assert_eq!(own, format!("keep the maintenance lock, {purpose}, {what}"));
         let gone = says(maintenance_lock(9, Purpose::Reboot, 500), false);
-        let expected = format!("take the turn, {purpose}: cp9 is no member any more");
+        let expected = format!("take the maintenance lock, {purpose}: cp9 is no member any more");
         assert_eq!(gone, expected);
         let held = says(maintenance_lock(2, Purpose::Reboot, 60), false);
         let expected = format!(
-            "{waits}: cp2 has the turn, to reboot, since 2026-11-21T00:00:00Z: one control plane at a \
+            "{waits}: cp2 holds the maintenance lock, to reboot, since 2026-11-21T00:00:00Z: one control plane at a \
              time / machinectl status -n cp2 says what it waits for; if it is gone for good: machinectl \
              etcd remove cp2"
         );
@@ -170,7 +170,7 @@ fn what_takes_a_machine_away_has_its_turn_first() {
         let unknown = says(Probe::Unreadable("junk".to_owned()), false);
         assert_eq!(
             unknown,
-            format!("{waits}: cannot tell whose turn it is: junk / ")
+            format!("{waits}: cannot read the maintenance lock: junk / ")
         );
         for its in [Probe::Absent, maintenance_lock(1, Purpose::Reboot, 5)] {
             assert_eq!(
@@ -245,7 +245,7 @@ fn nobody_waits_who_takes_nothing_from_anybody() {
     changed(&mut down, desired.api_server.as_ref());
     down.etcd.maintenance_lock = maintenance_lock(2, Purpose::Reboot, 500);
     down.kube.api_server = Probe::Unreadable("slow".to_owned());
-    assert!(said(Stage::ControlPlane, &desired, &down).contains("cp2 has the turn"));
+    assert!(said(Stage::ControlPlane, &desired, &down).contains("cp2 holds the maintenance lock"));
     down.kube.api_server = Probe::Absent;
     assert!(said(Stage::ControlPlane, &desired, &down).starts_with("write"));
 }
@@ -277,13 +277,13 @@ fn who_was_heard_a_moment_ago_is_not_gone() {
 #[test]
 fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
     let desired = desired();
-    let ended = "give the turn back";
-    let unwell = "this machine keeps its turn: its etcd and its API server are not well yet, or not as \
+    let ended = "release the maintenance lock";
+    let unwell = "this machine keeps the maintenance lock: its etcd and its API server are not well yet, or not as \
                   they should be / ";
-    let unheard = "this machine keeps its turn: kubelet may not have heard yet of what is new / ";
+    let unheard =
+        "this machine keeps the maintenance lock: kubelet may not have heard yet of what is new / ";
     type Change = fn(&Desired, &mut Observed);
-    let deaf =
-        "this machine keeps its turn: kubelet does not run, and has not heard of what is new / ";
+    let deaf = "this machine keeps the maintenance lock: kubelet does not run, and has not heard of what is new / ";
     let rows: [(Probe<LockSeen>, Change, &str); 19] = [
         (Probe::Absent, |_, _| {}, "Settled"),
         (
@@ -303,12 +303,12 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
         (
             maintenance_lock(1, Purpose::Reboot, 0),
             |_, seen| seen.orders.going_down = true,
-            "this machine keeps its turn: it goes down / ",
+            "this machine keeps the maintenance lock: it goes down / ",
         ),
         (
             maintenance_lock(1, Purpose::Reboot, 0),
             |_, seen| seen.host.on_trial = true,
-            "this machine keeps its turn: it has yet to prove itself with what it was started with / ",
+            "this machine keeps the maintenance lock: it has yet to prove itself with what it was started with / ",
         ),
         // What answers may be the old process; a clock may jump.
         (

@@ -60,7 +60,7 @@ fn lock(member: u64) -> Probe<LockSeen> {
     })
 }
 
-const TURN: &str = "take the turn, to defragment etcd";
+const TURN: &str = "take the maintenance lock, to defragment etcd";
 const IDLE: &str = "Settled";
 
 #[test]
@@ -85,7 +85,7 @@ fn what_is_not_used_is_given_back_in_ones_turn() {
     let three = [empty, (90, 80), (90, 80)];
     let mut ours = of(1, &three);
     ours.etcd.maintenance_lock = lock(1);
-    let expected = "keep the turn, to defragment etcd, defragment etcd member own (1)";
+    let expected = "keep the maintenance lock, to defragment etcd, defragment etcd member own (1)";
     assert_eq!(decided(&ours), expected);
     type Change = fn(&mut Observed);
     let changes: [(&str, Change); 6] = [
@@ -95,7 +95,7 @@ fn what_is_not_used_is_given_back_in_ones_turn() {
         ("it was just done", |o| {
             o.etcd.defragmented = [MemberId(1)].into()
         }),
-        ("another has the turn", |o| {
+        ("another holds the maintenance lock", |o| {
             o.etcd.maintenance_lock = lock(2)
         }),
         ("it goes down", |o| o.orders.going_down = true),

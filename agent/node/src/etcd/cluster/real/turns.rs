@@ -82,7 +82,7 @@ async fn a_turn_is_one_machines_until_it_gives_it_back_or_is_gone() {
     let why = why.unwrap_err().to_string();
     assert_eq!(
         why,
-        "cannot take the turn: it is not this machine's any more"
+        "cannot take the maintenance lock: it is not this machine's any more"
     );
     for _ in 0..2 {
         cluster.release_lock(&at, &second).await.unwrap();
