@@ -281,7 +281,15 @@ impl<'a> Cluster<'a> {
 
     /// How many requests of the pod on the worker were answered, and how many were not.
     fn requests(&self, at: &str) -> anyhow::Result<(u64, u64)> {
-        let said = self.kubectl(at, &["logs", "asks", "--tail=200"])?;
+        // The pod is Ready before its first request has ended.
+        let deadline = Deadline::new(120, "the pod's first count");
+        let said = loop {
+            let said = self.kubectl(at, &["logs", "asks", "--tail=200"])?;
+            if said.contains("asked ") {
+                break said;
+            }
+            deadline.left()?;
+        };
         let last = said
             .lines()
             .rev()
