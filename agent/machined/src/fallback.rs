@@ -137,9 +137,7 @@ impl Fallback {
             }
             if let Some(running) = looping(program) {
                 self.up.remove(&program);
-                let verdict =
-                    Terms::SETTINGS.judge(&Evidence::Fails(running.name.clone()), Duration::ZERO);
-                if matches!(verdict, Some(Verdict::Sick(_))) && !self.changed.contains(&program) {
+                if !self.changed.contains(&program) {
                     self.ends(program, entry, running);
                 }
                 continue;

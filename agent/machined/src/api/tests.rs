@@ -20,6 +20,16 @@ use tonic_health::pb::health_client::HealthClient;
 use super::Credentials;
 use super::fixture::{self, Served, channel, cluster, credentials, served};
 
+/// Waits for what the API does after it has answered.
+async fn wait_while(pending: impl Fn() -> bool, what: &str) {
+    let over = async {
+        while pending() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    machine_node::testing::within(Duration::from_secs(10), what, over).await;
+}
+
 type MachineClient = MachineServiceClient<Channel>;
 
 async fn client(served: &Served, organization: &str) -> MachineClient {

@@ -8,22 +8,20 @@ async fn who_is_needed_after_all_stays_and_serves_again() {
     *served.control.needed_later.lock().unwrap() = Some("2 of 3 voters answer".to_owned());
     let mut client = client(&served, "machined:operator").await;
     client.reboot(v1::RebootRequest::default()).await.unwrap();
-    let stays = async {
-        while served
-            .control
-            .done
-            .lock()
-            .unwrap()
-            .last()
-            .is_none_or(|last| last != "stay")
-            || served.shutdown.in_progress()
-        {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), stays)
-        .await
-        .expect("it stays");
+    wait_while(
+        || {
+            served
+                .control
+                .done
+                .lock()
+                .unwrap()
+                .last()
+                .is_none_or(|last| last != "stay")
+                || served.shutdown.in_progress()
+        },
+        "it stays",
+    )
+    .await;
     let done = served.control.done.lock().unwrap().clone();
     assert_eq!(done, ["drain 60", "controllers", "API server", "stay"]);
     assert_eq!(served.shutdown.retire(), Retire::Nothing);
@@ -61,24 +59,18 @@ async fn a_reboot_is_answered_first_and_drains_before_it_goes() {
         client.reboot(request).await.unwrap();
         assert!(served.control.done.lock().unwrap().is_empty());
         assert_eq!(served.audit().last().unwrap()["method"], "Reboot");
-        let acted = async {
-            while served.control.done.lock().unwrap().len() < expected.len() {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(10), acted)
-            .await
-            .expect("it reboots");
+        wait_while(
+            || served.control.done.lock().unwrap().len() < expected.len(),
+            "it reboots",
+        )
+        .await;
         assert_eq!(*served.control.done.lock().unwrap(), expected);
         // Who stays gives its turn back, who goes keeps it to the end.
-        let settled = async {
-            while served.shutdown.in_progress() == stuck.is_some() {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(10), settled)
-            .await
-            .expect("it is known whether it goes down");
+        wait_while(
+            || served.shutdown.in_progress() == stuck.is_some(),
+            "it is known whether it goes down",
+        )
+        .await;
         // The API server comes again where the machine stays.
         let retire = match force || stuck.is_some() {
             true => Retire::Nothing,
@@ -112,14 +104,7 @@ async fn a_disruption_budget_holds_the_machine_too_where_it_is_asked_to() {
         ..v1::RebootRequest::default()
     };
     client.reboot(request).await.unwrap();
-    let stays = async {
-        while served.shutdown.in_progress() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), stays)
-        .await
-        .expect("it stays");
+    wait_while(|| served.shutdown.in_progress(), "it stays").await;
     let done = served.control.done.lock().unwrap().clone();
     assert_eq!(done, ["drain 60 and 600 for budgets", "stay"]);
     let (events, _) = served.board.events_from(0);
@@ -138,14 +123,11 @@ async fn of_two_orders_to_go_down_the_first_is_carried_out_and_once() {
     let reboot = v1::RebootRequest::default();
     let refused = client.reboot(reboot).await.unwrap_err();
     assert!(refused.message().contains("the opposite"), "{refused}");
-    let told = async {
-        while served.control.done.lock().unwrap().len() < 4 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), told)
-        .await
-        .expect("it goes down");
+    wait_while(
+        || served.control.done.lock().unwrap().len() < 4,
+        "it goes down",
+    )
+    .await;
     let done = served.control.done.lock().unwrap().clone();
     assert_eq!(done, ["drain 60", "controllers", "API server", "shutdown"]);
 }

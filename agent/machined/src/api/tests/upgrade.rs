@@ -112,14 +112,11 @@ async fn a_release_is_received_written_and_started_by_an_admin() {
         "{refused}"
     );
     client.upgrade(request("1.2.0")).await.unwrap();
-    let told = async {
-        while served.control.done.lock().unwrap().len() < 3 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), told)
-        .await
-        .expect("it goes down");
+    wait_while(
+        || served.control.done.lock().unwrap().len() < 3,
+        "it goes down",
+    )
+    .await;
     let done = served.control.done.lock().unwrap().clone();
     assert_eq!(done[0], "write the release");
     assert!(done[1].starts_with("start 1.2.0 for "), "{done:?}");
@@ -203,14 +200,7 @@ async fn a_version_that_the_boot_loader_cannot_be_given_is_taken_back() {
     };
     let mut client = client(&served, "machined:admin").await;
     client.upgrade(request).await.unwrap();
-    let stays = async {
-        while served.shutdown.in_progress() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), stays)
-        .await
-        .expect("it stays");
+    wait_while(|| served.shutdown.in_progress(), "it stays").await;
     assert_eq!(
         served.control.done.lock().unwrap()[1..],
         ["start this version", "stay"]
