@@ -137,7 +137,9 @@ impl Fallback {
             }
             if let Some(running) = looping(program) {
                 self.up.remove(&program);
-                if !self.changed.contains(&program) {
+                let verdict =
+                    Terms::SETTINGS.judge(&Evidence::Fails(running.name.clone()), Duration::ZERO);
+                if matches!(verdict, Some(Verdict::Sick(_))) && !self.changed.contains(&program) {
                     self.ends(program, entry, running);
                 }
                 continue;

@@ -20,25 +20,35 @@ pub(super) fn state(entry: &Entry, now: &Now) -> State {
         _ if entry.confirmed => State::Confirmed,
         Mode::Staged if this_boot => State::Staged,
         Mode::Auto | Mode::Staged => State::Confirmed,
-        Mode::Try { .. } if left(entry, now) > 0 => State::Trying,
-        Mode::Try { .. } => State::Reverted,
+        Mode::Try { .. } => {
+            match trial(entry, now).map(|(terms, passed)| terms.judge(&UNCONFIRMED, passed)) {
+                Some(None) => State::Trying,
+                _ => State::Reverted,
+            }
+        }
     }
+}
+
+const UNCONFIRMED: Evidence = Evidence::Silence(String::new());
+
+/// The terms of a try of this boot, and how long it has lasted.
+fn trial(entry: &Entry, now: &Now) -> Option<(Terms, Duration)> {
+    let Mode::Try { timeout_ms } = entry.generation.mode else {
+        return None;
+    };
+    let passed = now.boottime_ms.saturating_sub(entry.generation.boottime_ms);
+    (entry.generation.boot_id == now.boot_id).then(|| {
+        (
+            Terms::confirmation(Duration::from_millis(timeout_ms)),
+            Duration::from_millis(passed),
+        )
+    })
 }
 
 /// Milliseconds until an unconfirmed try is over; 0 for anything else.
 pub(super) fn left(entry: &Entry, now: &Now) -> u64 {
-    match entry.generation.mode {
-        Mode::Try { timeout_ms } if entry.generation.boot_id == now.boot_id => {
-            let passed = now.boottime_ms.saturating_sub(entry.generation.boottime_ms);
-            let terms = Terms::confirmation(Duration::from_millis(timeout_ms));
-            let left = terms.left(
-                &Evidence::Silence(String::new()),
-                Duration::from_millis(passed),
-            );
-            u64::try_from(left.as_millis()).unwrap_or(u64::MAX)
-        }
-        _ => 0,
-    }
+    let left = trial(entry, now).map(|(terms, passed)| terms.left(&UNCONFIRMED, passed));
+    u64::try_from(left.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The newest one that is neither reverted nor waiting for the next boot.
