@@ -1,9 +1,12 @@
 //! A file that should be on the machine.
 
 use std::fmt;
+use std::sync::OnceLock;
 
 use machine_pki::{REDACTED, Secret};
 use serde::{Serialize, Serializer};
+
+use crate::digest::digest;
 
 /// A file as it should be: whole, never edited in place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -20,19 +23,59 @@ pub struct RenderedFile {
 #[derive(Clone, PartialEq, Eq)]
 pub enum Content {
     /// May be printed.
-    Plain(String),
+    Plain(Text),
     /// A key, a token, or something that carries one.
     Secret(Secret),
 }
 
+/// A text that remembers its digest: every look asks for that.
+#[derive(Debug, Clone, Eq)]
+pub struct Text {
+    text: String,
+    digest: OnceLock<String>,
+}
+
+impl From<String> for Text {
+    fn from(text: String) -> Self {
+        Self {
+            text,
+            digest: OnceLock::new(),
+        }
+    }
+}
+
+impl std::ops::Deref for Text {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
+}
+
+impl PartialEq for Text {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
 impl RenderedFile {
+    /// Hex SHA-256 of the content.
+    #[must_use]
+    pub fn digest(&self) -> String {
+        let anew = || digest(self.content.expose().as_bytes());
+        match &self.content {
+            Content::Plain(plain) => plain.digest.get_or_init(anew).clone(),
+            Content::Secret(_) => anew(),
+        }
+    }
+
     /// A file anyone on the machine may read.
     #[must_use]
     pub fn public(path: impl Into<String>, text: impl Into<String>) -> Self {
         Self {
             path: path.into(),
             mode: 0o644,
-            content: Content::Plain(text.into()),
+            content: Content::Plain(text.into().into()),
         }
     }
 
@@ -42,7 +85,7 @@ impl RenderedFile {
         Self {
             path: path.into(),
             mode: 0o600,
-            content: Content::Plain(text.into()),
+            content: Content::Plain(text.into().into()),
         }
     }
 
@@ -62,7 +105,7 @@ impl Content {
     #[must_use]
     pub fn expose(&self) -> &str {
         match self {
-            Self::Plain(text) => text,
+            Self::Plain(plain) => &plain.text,
             Self::Secret(secret) => secret.expose(),
         }
     }
@@ -71,7 +114,7 @@ impl Content {
     #[must_use]
     pub fn shown(&self) -> &str {
         match self {
-            Self::Plain(text) => text,
+            Self::Plain(plain) => &plain.text,
             Self::Secret(_) => REDACTED,
         }
     }
@@ -86,7 +129,7 @@ impl Content {
 impl fmt::Debug for Content {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Plain(text) => f.debug_tuple("Plain").field(text).finish(),
+            Self::Plain(plain) => f.debug_tuple("Plain").field(&plain.text).finish(),
             Self::Secret(_) => write!(f, "Secret({REDACTED})"),
         }
     }

@@ -149,7 +149,7 @@ pub(super) fn environment(
     let secret = secrets.is_some_and(|secrets| secrets.proxy.is_some());
     let content = match secret {
         true => Content::Secret(Secret::new(text.clone())),
-        false => Content::Plain(text.clone()),
+        false => Content::Plain(text.clone().into()),
     };
     (!text.is_empty()).then(|| RenderedFile {
         path: ENVIRONMENT.to_owned(),

@@ -253,7 +253,7 @@ pub fn anew(manifest: &RenderedFile, word: &str) -> RenderedFile {
         format!("{:indent$}uid: \"{own}\"\n", "")
     });
     RenderedFile {
-        content: Content::Plain(lines.collect()),
+        content: Content::Plain(lines.collect::<String>().into()),
         ..manifest.clone()
     }
 }

@@ -109,7 +109,7 @@ mod real {
         fn file(&self, file: &RenderedFile) -> RenderedFile {
             RenderedFile {
                 path: self.here(&file.path),
-                content: Content::Plain(self.here(file.content.expose())),
+                content: Content::Plain(self.here(file.content.expose()).into()),
                 ..file.clone()
             }
         }
