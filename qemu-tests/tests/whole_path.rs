@@ -16,10 +16,12 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     let (demo, spec) = lone_control_plane(home)?;
     let config = demo.join("cp1.yaml");
     let text = std::fs::read_to_string(&config)?;
-    // Clients ask at an address that the machine itself has to take.
+    // Clients ask at an address that the machine itself has to take. Its API server is asked whether it is ready as often as that is
+    // advertised, and ten times a second are too many for an emulated one.
+    let held = "cluster:\n  virtualIP: {address: 10.0.2.50, advertIntervalMilliseconds: 3000}\n";
     let text = text
         .replace("\"10.0.2.15:6443\"", "\"10.0.2.50:6443\"")
-        .replacen("cluster:\n", "cluster:\n  virtualIP: 10.0.2.50\n", 1);
+        .replacen("cluster:\n", held, 1);
     // What no kernel takes costs that one setting, in this boot and the next.
     let refused = "  sysctls: {vm.swappiness: \"500\"}\n  kernelModules: [no_such_module]\n  \
                    udevRules: ['SUBSYSTEM=\"block\"']\n  watchdog: {timeout: 10m}\n  swap: {size: 100MiB}\ncluster:\n";
