@@ -27,6 +27,9 @@ pub struct Medium {
     /// Documents of machines.
     #[serde(default)]
     pub machines: Vec<MediumDocument>,
+    /// Whether it puts its system onto disks that have an earlier one.
+    #[serde(default)]
+    pub renew: bool,
 }
 
 /// A document, and for which machine.
@@ -50,6 +53,7 @@ impl Medium {
         let text = json!({
             "enrolment": self.enrolment.as_ref().map(Secret::expose),
             "machines": machines.collect::<Vec<_>>(),
+            "renew": self.renew,
         });
         let text = Secret::new(text.to_string());
         (text.expose().len() <= PLACE - MARKERS[0].len()).then_some(text)
@@ -135,10 +139,12 @@ mod tests {
                 document(None, "any \u{1F600}"),
                 document(Some("S-1"), "b"),
             ],
+            renew: true,
         };
         let text = medium.to_text().unwrap();
         let medium = Medium::read(&place(text.expose())).unwrap();
         assert_eq!(medium.enrolment.as_ref().unwrap().expose(), "bundle\n");
+        assert!(medium.renew && !Medium::read(&place("{}")).unwrap().renew);
         let of = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
             medium

@@ -16,6 +16,7 @@ mod import;
 mod install;
 mod logs;
 mod power;
+mod reset;
 mod rotate;
 mod support;
 mod token;
@@ -34,6 +35,7 @@ pub use import::{ImportCommand, KubeadmArgs, MachineRole, TalosArgs};
 pub use install::{InstallArgs, MediaArgs};
 pub use logs::{EventsArgs, LogsArgs};
 pub use power::{PowerArgs, RebootArgs};
+pub use reset::{ResetArgs, Wiped};
 pub use rotate::{EncryptionKeyArgs, RotateCommand};
 pub use support::SupportArgs;
 pub use token::{CreateTokenArgs, TokenCommand, TokenUsage};
@@ -252,6 +254,16 @@ pub enum Command {
     Upgrade(UpgradeArgs),
     /// Bring machines back to the version that they had before, by the same means.
     Rollback(RollbackArgs),
+    /// Take machines out of their cluster and wipe them: they wait for a config then, as new ones do.
+    ///
+    /// What will be lost is listed first, and all machines are asked what speaks against it. Several go one after the other.
+    Reset(ResetArgs),
+    /// Call off a reboot, shutdown, upgrade, rollback or reset while the machine has not gone down yet.
+    Cancel {
+        /// The order's id, as status shows it; without it whichever is open.
+        #[arg(value_name = "ORDER")]
+        order: Option<String>,
+    },
     /// Choose, show, add and remove contexts: clusters and identities.
     #[command(subcommand)]
     Context(ContextCommand),

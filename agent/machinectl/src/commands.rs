@@ -18,6 +18,7 @@ mod media;
 mod plan;
 mod power;
 mod render;
+mod reset;
 mod rotate;
 mod services;
 mod status;
@@ -66,6 +67,8 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Shutdown(args) => power::shutdown(common, args).await,
         Command::Upgrade(args) => upgrade::run(common, args).await,
         Command::Rollback(args) => upgrade::rollback(common, args).await,
+        Command::Reset(args) => reset::run(common, args).await,
+        Command::Cancel { order } => power::cancel(common, order.unwrap_or_default()).await,
         Command::Context(command) => context::run(common, command),
         Command::Cluster(command) => crate::cluster::run(common, command).await,
         Command::Completions { shell } => completions::script(shell),

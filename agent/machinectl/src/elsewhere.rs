@@ -10,8 +10,6 @@ use crate::output::word;
 const SHELL: &str = "a machine has no shell and no SSH: machinectl status, logs and services tell of it, and \
                      kubectl debug node/NAME brings your own tools";
 
-const NOT_YET: &str = "not there yet: install the machine again from a new medium";
-
 #[rustfmt::skip]
 const COMMANDS: &[(&[&str], &str)] = &[
     (&["apply", "create"], "machinectl apply-config -n NODE -f FILE"),
@@ -26,7 +24,8 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["init", "up"], "machinectl gen config, apply-config for each machine, and bootstrap for the first"),
     (&["join", "add"], "machinectl gen config for a further machine, and apply-config; or kubeadm join by machinectl token create"),
     (&["node", "nodes", "machines"], "machinectl status shows the context's machines; their nodes are kubectl's"),
-    (&["reset", "wipe"], NOT_YET),
+    (&["wipe", "erase"], "machinectl reset"),
+    (&["abort"], "machinectl cancel"),
     (&["restart"], "machinectl services restart UNIT, or machinectl reboot"),
     (&["undo"], "machinectl config rollback takes a config back, and machinectl rollback a version of the system"),
     (&["service", "systemctl"], "machinectl services"),
@@ -98,8 +97,8 @@ mod tests {
 
     #[test]
     fn commands_of_elsewhere_are_answered_and_ours_are_none_of_them() {
-        let reset = said("machinectl reset --graceful").unwrap();
-        assert!(reset.contains("not there yet"), "{reset}");
+        let reset = said("machinectl wipe disk sda").unwrap();
+        assert!(reset.contains("machinectl reset"), "{reset}");
         assert!(said("machinectl ssh cp1").unwrap().contains("no SSH"));
         let talosctls = said("machinectl gen config lab https://192.0.2.3:6443/ -o out").unwrap();
         assert!(

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use machine_config::Role;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
-pub use boots::{rebooted, restarted};
+pub use boots::{gone, rebooted, restarted};
 
 use crate::client::Link;
 use crate::failure::{Failure, Kind};

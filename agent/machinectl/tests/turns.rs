@@ -353,3 +353,47 @@ fn all_that_speaks_against_a_release_is_told_before_anything_is_sent() {
     }
     assert_eq!(desk.done(), Vec::<String>::new());
 }
+
+#[test]
+fn nothing_is_reset_before_all_were_asked_and_a_person_has_agreed() {
+    let desk = Desk::new(&[Mood::Well, Mood::Refuses]);
+    for (words, code, said) in [
+        (&["--yes"][..], 1, "the last member\n  no such disk"),
+        (&["--force"], 2, "--yes"),
+        (
+            &["--force", "--yes", "--dry-run"],
+            0,
+            "w2 loses all of /dev/sdb (serial S1)",
+        ),
+        (&["--force", "--yes", "--wipe", "etcd"], 2, "etcd leave"),
+    ] {
+        let (exit, out, err) = desk.run(&[&["reset"], words].concat());
+        assert!(
+            exit == code && format!("{out}{err}").contains(said),
+            "{words:?}: {exit} {out}{err}"
+        );
+        assert_eq!(desk.done(), [""; 0]);
+    }
+    assert_eq!(
+        run(desk.home.path(), &["reset", "--yes"]).0,
+        2,
+        "no machine is named"
+    );
+    let (exit, out, err) = desk.run(&["reset", "--force", "--yes", "--disk", "S1"]);
+    assert_eq!(exit, 0, "{out}{err}");
+    assert_eq!(
+        desk.done(),
+        ["w1 reset Etcd [\"S1\"]", "w2 reset Etcd [\"S1\"]"]
+    );
+}
+
+#[test]
+fn a_reset_that_is_called_off_ends_those_behind_it() {
+    let desk = Desk::new(&[Mood::Held, Mood::Well]);
+    let (exit, _, err) = desk.run(&["reset", "--yes", "--wipe", "state"]);
+    assert!(
+        exit == 1 && err.contains("called off") && err.contains("not begun: w2"),
+        "{err}"
+    );
+    assert_eq!(desk.done(), ["w1 reset State []"]);
+}

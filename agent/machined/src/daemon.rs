@@ -11,9 +11,9 @@ use machine_node::conditions::{Condition, Kind, Source};
 use machine_node::journal::Journal;
 use machine_node::kubelet::CertificateRequests;
 use machine_node::ledger::Ledger;
-use machine_node::shutdown::ShutdownState;
+use machine_node::orders::Orders;
 use machine_node::systemd::Systemd;
-use machine_node::{Node, boot, devices, image, trial};
+use machine_node::{LEAVING, NOTES, Node, Tell, boot, devices, files, image, trial};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -23,7 +23,7 @@ use crate::clock::{self, Raised};
 use crate::fallback::Fallback;
 use crate::identity::Identity;
 use crate::maintenance;
-use crate::node_control::{self, NodeControl};
+use crate::node_control::NodeControl;
 use crate::proof;
 use crate::reconcile::Reconciler;
 use crate::status::Board;
@@ -109,12 +109,17 @@ pub async fn run() -> anyhow::Result<()> {
     if let Some(condition) = trial::failed() {
         board.set_conditions(Source::Boot, vec![condition]);
     }
-    // Whatever an earlier run was about to do, this one is not going down.
-    node_control::take_back();
     let wake = Wake::default();
     let systemd = Systemd::default();
-    let shutdown = ShutdownState::default();
+    let orders = orders(&state.join("ledger"), Arc::clone(&board), wake.clone());
+    let node = Arc::new(Node::new(
+        systemd.clone(),
+        Arc::clone(&ledger),
+        asked,
+        Arc::clone(&orders),
+    ));
     let control = NodeControl {
+        node: Arc::clone(&node),
         systemd: systemd.clone(),
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
@@ -126,16 +131,10 @@ pub async fn run() -> anyhow::Result<()> {
         board: Arc::clone(&board),
         wake: wake.clone(),
         control: Arc::new(control),
-        shutdown: shutdown.clone(),
+        orders,
         audit,
         journal: journal.clone(),
     };
-    let node = Arc::new(Node::new(
-        systemd.clone(),
-        Arc::clone(&ledger),
-        asked,
-        shutdown,
-    ));
     let reconciler = Reconciler {
         node: Arc::clone(&node),
         ledger: Arc::clone(&ledger),
@@ -172,6 +171,19 @@ pub async fn run() -> anyhow::Result<()> {
         () = triggers::watch_units(systemd, wake) => {}
     }
     Ok(())
+}
+
+fn orders(ledger: &Path, board: Arc<Board>, wake: Wake) -> Arc<Orders> {
+    let tell: Tell = Arc::new(move |object, what| {
+        board.emit("order", object, what);
+        wake.wake();
+    });
+    let orders = Orders::new(Path::new(NOTES), ledger, tell);
+    if !orders.in_progress() {
+        // Of an order that could not be written down. If it stays, the watcher that honours it says so.
+        let _ = files::forget_note(Path::new(LEAVING));
+    }
+    orders
 }
 
 async fn listen(board: &Board, stop: &CancellationToken) -> Option<Arc<TcpListener>> {

@@ -21,7 +21,8 @@ mod watchdog;
 use std::process::ExitCode;
 
 use machine_node::{
-    backup, boot, hardware_watchdog, kernel_arguments, kubelet_state, release, swap, trial, volumes,
+    backup, boot, hardware_watchdog, kernel_arguments, kubelet_state, release, reset, swap, trial,
+    volumes,
 };
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -65,6 +66,10 @@ fn main() -> ExitCode {
                     runtime.block_on(release::run(&std::env::args().nth(2).unwrap_or_default()))
                 }
                 Some("accepts") => release::accepts(),
+                // for a reset,
+                Some("reset") => {
+                    runtime.block_on(reset::run(&std::env::args().nth(2).unwrap_or_default()))
+                }
                 // for copies of etcd's data, and their way to storage,
                 Some("etcd-backup") => runtime.block_on(backup::take()),
                 Some("etcd-send") => runtime.block_on(backup::send()),

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::medium::Medium;
-use machine_node::install::{Installer, Tell, medium};
+use machine_node::install::{Installer, medium};
 use machine_node::ledger::Ledger;
-use machine_node::{boot, facts, sources};
+use machine_node::{Tell, boot, facts, sources};
 use machine_pki::Secret;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

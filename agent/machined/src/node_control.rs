@@ -5,8 +5,8 @@ mod data;
 mod etcd;
 mod members;
 mod power;
-mod release;
-mod retire;
+
+mod reset;
 mod secrets;
 mod tokens;
 mod version;
@@ -24,7 +24,6 @@ use crate::api::ServiceState;
 use crate::api::control::Units;
 use crate::status::Board;
 use crate::wake::Wake;
-pub use release::take_back;
 
 /// The units this agent looks after.
 const SERVICES: [&str; 13] = [
@@ -53,11 +52,13 @@ const OF_NODES: [&str; 4] = [
 
 /// See [`crate::api::control`].
 pub struct NodeControl {
+    /// The loop's machine, for what does not wait for a look.
+    pub node: Arc<machine_node::Node>,
     /// Units.
     pub systemd: Systemd,
     /// Orders given before.
     pub ledger: Arc<Ledger>,
-    /// Told how a drain goes.
+    /// What the last look saw.
     pub board: Arc<Board>,
     /// Tells the loop that a unit was touched.
     pub wake: Wake,

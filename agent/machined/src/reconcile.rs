@@ -261,6 +261,9 @@ impl Reconciler {
                     failure: Some(failure),
                 };
             }
+            if action.repeats() {
+                continue;
+            }
             changed = true;
             self.board
                 .emit("action", action.object(), action.to_string());

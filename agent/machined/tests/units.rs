@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test says what fails by failing")]
 
 /// What `systemd-analyze security` says at most, of 10. A unit that is new, or opens up, fails here until somebody says why it has to.
-const BOUNDS: [(&str, f32); 25] = [
+const BOUNDS: [(&str, f32); 27] = [
     // They start containers, or fill what those use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -15,6 +15,8 @@ const BOUNDS: [(&str, f32); 25] = [
     ("machined-kernel-arguments.service", 8.7),
     ("machined-places.service", 9.5),
     ("machined-release@.service", 8.7),
+    ("machined-reset@.service", 8.4),
+    ("machined-wipe.service", 8.4),
     ("machined-swap.service", 8.4),
     ("machined-trial.service", 8.7),
     ("machined-volumes.service", 8.4),

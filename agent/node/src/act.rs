@@ -119,15 +119,11 @@ impl Node {
                 let (kube, at) = self.api_access(entry);
                 let tell = |message: String| tracing::info!("drain of {name}: {message}");
                 // Nobody asked for it: it never holds anything up.
-                let patience = drain::Patience {
-                    pods: DRAIN,
-                    budgets: Duration::ZERO,
-                };
-                let _ = drain::drain(async { kube.client(&at) }, name, patience, &tell).await;
+                drain::drain(kube.client(&at), name, DRAIN, &tell).await;
                 Ok(())
             }
             // Decided before it was told to go down.
-            Action::UncordonNode { .. } if self.shutdown.in_progress() => Ok(()),
+            Action::UncordonNode { .. } if self.orders.in_progress() => Ok(()),
             Action::UncordonNode { name } => {
                 let (kube, at) = self.api_access(entry);
                 drain::uncordon(kube.client(&at), name).await
@@ -149,6 +145,15 @@ impl Node {
             | Action::PlaceEtcd { .. }
             | Action::SetEtcdAside { .. }
             | Action::FinishEtcdOrder { .. } => self.execute_order(entry, action).await,
+            Action::ReleaseVirtualIp { order } => self.release_virtual_ip(entry, order).await,
+            Action::EvictPods { order, .. } => Box::pin(self.evict_pods(entry, order)).await,
+            Action::StopPods {
+                order,
+                pods,
+                manifests,
+            } => Box::pin(self.stop_pods(entry, order, *pods, manifests)).await,
+            Action::GoDown { order } => Box::pin(self.go_down(entry, order)).await,
+            Action::CallOff { order, why } => self.call_off(order, why).await,
             Action::KeepMembership { membership } => Ok(self.ledger.keep_membership(membership)?),
             Action::FinishBootstrap => Ok(self.ledger.finish_bootstrap()?),
         }

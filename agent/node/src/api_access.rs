@@ -137,7 +137,7 @@ mod tests {
 
     use super::*;
     use crate::ledger::Ledger;
-    use crate::shutdown::ShutdownState;
+    use crate::orders::Orders;
     use crate::systemd::tests::bench::Bench;
     use crate::testing::Scratch;
     use crate::testing::cluster::{cluster, enrolled};
@@ -148,12 +148,7 @@ mod tests {
         let ledger = enrolled(directory, document);
         let systemd = Bench::scripted().await.systemd;
         let asked = Arc::default();
-        let node = Node::new(
-            systemd,
-            Arc::clone(&ledger),
-            asked,
-            ShutdownState::default(),
-        );
+        let node = Node::new(systemd, Arc::clone(&ledger), asked, Orders::none());
         let entry = ledger.current().unwrap();
         (node, ledger, entry)
     }

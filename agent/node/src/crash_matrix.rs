@@ -6,6 +6,7 @@
 
 pub(crate) mod disk;
 mod machine;
+mod orders;
 mod page;
 mod real;
 mod scenes;
@@ -73,6 +74,11 @@ effects! {
     SetEtcdAside: played("by an order to discard", &scenes::set_etcd_aside(), None),
     FinishEtcdOrder: played("of a recovery", &scenes::finish_etcd_order(), None),
     FinishBootstrap: played("in the ledger", &scenes::finish_bootstrap(), None),
+    ReleaseVirtualIp: Row::new("a control plane that goes down", [Rule(page::ORDER); 6], page::GOING_DOWN),
+    EvictPods: Row::new("one pass", [Rule(page::ORDER); 6], page::DRAINS),
+    StopPods: Row::new("controllers, and the API server", [Rule(page::ORDER); 6], page::GOING_DOWN),
+    GoDown: Row::new("each kind of order", [Rule(page::ORDER); 6], page::GOING_DOWN),
+    CallOff: Row::new("each kind of order", [Rule(page::ORDER); 6], page::GOING_DOWN),
 }
 
 macro_rules! scripted {

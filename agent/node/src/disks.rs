@@ -2,13 +2,14 @@
 
 pub(crate) mod content;
 mod partition;
+pub(crate) mod table;
 
 use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
 use machine_config::DiskSelector;
-use machine_plan::disks::{Disk, Holds, Part};
+use machine_plan::disks::{Disk, Holds, IN_USE, Part};
 use serde::Deserialize;
 
 use super::programs;
@@ -63,10 +64,19 @@ pub async fn list() -> anyhow::Result<Vec<Disk>> {
     if let Err(error) = programs::run("udevadm", &["settle"], "", LIST).await {
         tracing::debug!("cannot wait for udev: {error:#}");
     }
-    let arguments = ["--json", "--bytes", "--output", COLUMNS];
-    let mut devices = read(&programs::run("lsblk", &arguments, "", LIST).await?)?;
+    let mut devices = devices().await?;
     join_all(devices.iter_mut().map(look_closer)).await;
     Ok(once_each(devices.into_iter().map(disk).collect()))
+}
+
+/// The same by udev's word alone, for an agent that may open no disk: one that seems empty may not be.
+pub async fn known() -> anyhow::Result<Vec<Disk>> {
+    Ok(once_each(devices().await?.into_iter().map(disk).collect()))
+}
+
+async fn devices() -> anyhow::Result<Vec<Device>> {
+    let arguments = ["--json", "--bytes", "--output", COLUMNS];
+    read(&programs::run("lsblk", &arguments, "", LIST).await?)
 }
 
 fn read(text: &str) -> anyhow::Result<Vec<Device>> {
@@ -119,7 +129,7 @@ fn disk(device: Device) -> Disk {
         () if medium => Some("a medium that machines start from"),
         () if device.is_remote() => Some("it is reached over the network"),
         () if device.ro => Some("it is read-only"),
-        () if device.is_used() => Some("it is in use"),
+        () if device.is_used() => Some(IN_USE),
         () => None,
     };
     Disk {
@@ -184,10 +194,13 @@ impl Device {
             self.children.iter().find(named)
         };
         if let (Some(esp), Some(_)) = (part("esp"), part("usr-")) {
-            // Its beginning is written last (write.rs).
-            return match &esp.fstype {
-                Some(_) => Holds::Machine,
-                None => Holds::Unfinished,
+            // Its beginning is written last (install/write.rs).
+            let has_run = part("state").or(part("etcd")).is_some();
+            return match esp.fstype.as_deref() {
+                Some("vfat") => Holds::Machine,
+                Some(content::UNFINISHED) => Holds::Unfinished,
+                None if !has_run => Holds::Unfinished,
+                _ => Holds::Damaged,
             };
         }
         let mut found = Vec::new();
@@ -218,6 +231,8 @@ impl Device {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const DAMAGED: &str = "an installed machine whose boot partition is damaged";
 
     fn one(rest: &str) -> Disk {
         let text = format!(
@@ -280,6 +295,27 @@ mod tests {
                 parts(&[("esp", ""), ("usr-1", "erofs")]),
                 "an unfinished install",
             ),
+            (
+                parts(&[
+                    ("esp", content::UNFINISHED),
+                    ("usr-1", "erofs"),
+                    ("state", "ext4"),
+                ]),
+                "an unfinished install",
+            ),
+            (
+                parts(&[("esp", ""), ("usr-1", "erofs"), ("state", "ext4")]),
+                DAMAGED,
+            ),
+            (
+                parts(&[("esp", ""), ("usr-1", ""), ("etcd", ""), ("state", "")]),
+                DAMAGED,
+            ),
+            (
+                parts(&[("esp", "something that cannot be read"), ("usr-1", "")]),
+                DAMAGED,
+            ),
+            (parts(&[("", ""), ("state", "ext4")]), "ext4 \"state\""),
         ] {
             assert_eq!(one(&rest).holds.to_string(), holds, "{rest}");
         }

@@ -1,12 +1,9 @@
-//! Pods leave before the machine goes down: the node is taken out of
-//! scheduling, and what can run elsewhere is evicted. All of it has one
-//! deadline, and nothing that goes wrong holds the machine up, but for disruption budgets where
-//! they are to be respected.
+//! Pods leave: the node is taken out of scheduling, and what can run elsewhere is evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use machine_plan::observed::Drain;
 use serde_json::json;
 
 use super::NodeError;
@@ -22,6 +19,9 @@ const MARK: &str = "machined/cordoned-in-run";
 /// Between looks at who is still there: evictions that a disruption budget
 /// holds back are asked for again.
 const EVICTION_RETRY: Duration = Duration::from_secs(1);
+
+/// The longest that one pass may take.
+const PASS: Duration = Duration::from_secs(60);
 
 /// Whether the mark is there.
 pub fn cordoned_here(annotations: &BTreeMap<String, String>) -> bool {
@@ -44,157 +44,151 @@ pub async fn uncordon(client: Result<KubeClient, String>, name: &str) -> Result<
     patched.map_err(|e| fail(e.to_string()))
 }
 
-/// Takes it back where the machine stays up after all: this run's doing only.
-pub async fn call_off(client: Result<KubeClient, String>, name: &str) -> Result<(), NodeError> {
-    if let Ok(client) = &client
-        && let Ok(node) = client.get::<NodeObject>(&node_path(name)).await
-        && node.metadata.annotations.get(MARK) != Some(&boot::run_id())
-    {
-        return Ok(());
-    }
-    uncordon(client, name).await
-}
-
-/// How long is waited.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Patience {
-    /// For pods to leave.
-    pub pods: Duration,
-    /// For disruption budgets that hold them, beyond that. Zero: they hold nothing up.
-    pub budgets: Duration,
-}
-
-/// Asks all that can leave to leave, and waits until they have or the limit. The error says which pods a disruption budget
-/// still holds then, where that is to hold the machine too.
+/// Asks all that can leave to leave, and waits until they have or the limit.
 pub async fn drain(
-    client: impl Future<Output = Result<KubeClient, String>>,
+    client: Result<KubeClient, String>,
     name: &str,
-    patience: Patience,
+    limit: Duration,
     tell: &(impl Fn(String) + Sync),
-) -> Result<(), String> {
-    let seen = Seen::default();
-    let work = async {
-        let client = client.await?;
-        let all = client.get::<List<NodeObject>>(NODES).await;
-        let all = all.map_err(|e| e.to_string())?.items();
-        let Some(this) = all.iter().find(|node| node.metadata.name == name) else {
-            return Err(format!("there is no node {name}"));
-        };
-        // Others may not take pods now, and budgets count all the same: there it could be the last that runs them.
-        if all.len() == 1 {
-            return Err("there is no other node to take the pods".to_owned());
+) {
+    let mut drain = Draining::new(limit);
+    loop {
+        drain.pass(&client, name, tell).await;
+        if drain.seen.left.is_empty() || drain.seen.lasted >= limit {
+            return;
         }
-        if !this.spec.unschedulable {
+        tokio::time::sleep(EVICTION_RETRY).await;
+    }
+}
+
+/// A drain, from one pass to the next.
+#[derive(Clone)]
+pub struct Draining {
+    pub seen: Drain,
+    began: Instant,
+    limit: Duration,
+    /// Of evictions; known once the node is cordoned.
+    version: Option<String>,
+    said: BTreeSet<String>,
+}
+
+impl Draining {
+    pub fn new(limit: Duration) -> Self {
+        Self {
+            seen: Drain::default(),
+            began: Instant::now(),
+            limit,
+            version: None,
+            said: BTreeSet::new(),
+        }
+    }
+
+    /// Asks each pod once, and tells what is new. Without an API no pod is waited for, but for those that a budget held.
+    pub async fn pass(
+        &mut self,
+        client: &Result<KubeClient, String>,
+        name: &str,
+        tell: &(impl Fn(String) + Sync),
+    ) {
+        let mut lines = Vec::new();
+        let done =
+            tokio::time::timeout(self.limit.min(PASS), self.evict(client, name, &mut lines)).await;
+        self.seen.lasted = self.began.elapsed();
+        match done {
+            Ok(Ok(())) if self.seen.left.is_empty() => {
+                lines.push("done: the pods have left".to_owned())
+            }
+            Ok(Err(why)) if self.seen.held.is_empty() => {
+                self.seen.left.clear();
+                lines.push(format!("left out: {why}"));
+            }
+            Ok(Err(why)) => lines.push(format!("asks again: {why}")),
+            Err(_) if self.seen.left.is_empty() => {
+                lines.push("left out: the API does not answer".to_owned())
+            }
+            _ if self.seen.lasted >= self.limit => {
+                let (seconds, left) = (self.limit.as_secs(), shown(&self.seen.left));
+                lines.push(format!("its {seconds} s are over; still here: {left}"));
+            }
+            _ => {}
+        }
+        lines.retain(|line| self.said.insert(line.clone()));
+        lines.into_iter().for_each(tell);
+    }
+
+    async fn evict(
+        &mut self,
+        client: &Result<KubeClient, String>,
+        name: &str,
+        lines: &mut Vec<String>,
+    ) -> Result<(), String> {
+        let client = client.as_ref()?;
+        let version = match &self.version {
+            Some(version) => version,
+            None => {
+                cordon(client, name).await?;
+                self.version
+                    .insert(eviction_version(client).await.map_err(|e| e.to_string())?)
+            }
+        };
+        let here = escaped(&format!("spec.nodeName={name}"));
+        let here = format!("/api/v1/pods?fieldSelector={here}");
+        let mut pods = client
+            .get::<List<Pod>>(&here)
+            .await
+            .map_err(|e| e.to_string())?
+            .items();
+        pods.retain(leaves);
+        self.seen.left = pods.iter().map(full_name).collect();
+        if !pods.is_empty() {
+            lines.push(format!(
+                "{} pods have to leave: {}",
+                pods.len(),
+                shown(&self.seen.left)
+            ));
+        }
+        pods.retain(|pod| pod.metadata.deletion_timestamp.is_none());
+        let whom = |pod| format!("cannot evict {}: ", full_name(pod));
+        let held = &mut self.seen.held;
+        held.retain(|said| pods.iter().any(|pod| said.starts_with(&whom(pod))));
+        for pod in &pods {
+            let evicted = evict_one(client, pod, version).await;
+            // Without an answer what was said last holds.
+            if let Ok(()) | Err(Error::Refused { code: ..500, .. }) = evicted {
+                held.retain(|said| !said.starts_with(&whom(pod)));
+            }
+            match evicted {
+                Ok(()) | Err(Error::Refused { code: 404, .. }) => {}
+                Err(error) => {
+                    let refusal = format!("{}{error}", whom(pod));
+                    // Too many requests: a disruption budget, for now.
+                    if let Error::Refused { code: 429, .. } = error {
+                        held.push(refusal.clone());
+                    }
+                    lines.push(refusal);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn cordon(client: &KubeClient, name: &str) -> Result<(), String> {
+    let all = client.get::<List<NodeObject>>(NODES).await;
+    let all = all.map_err(|e| e.to_string())?.items();
+    match all.iter().find(|node| node.metadata.name == name) {
+        None => Err(format!("there is no node {name}")),
+        // Others may not take pods now, and budgets count all the same: there it could be the last that runs them.
+        Some(_) if all.len() == 1 => Err("there is no other node to take the pods".to_owned()),
+        Some(this) if this.spec.unschedulable => Ok(()),
+        Some(_) => {
             let patch = json!({
                 "metadata": { "annotations": { MARK: boot::run_id() } },
                 "spec": { "unschedulable": true },
             });
             let patched = client.patch(&node_path(name), Patch::Merge, &patch).await;
-            patched.map_err(|e| e.to_string())?;
+            patched.map_err(|e| e.to_string())
         }
-        evict(&client, name, &seen, tell).await
-    };
-    let mut work = std::pin::pin!(work);
-    let mut ended = tokio::time::timeout(patience.pods, &mut work).await;
-    let until = Instant::now() + patience.budgets;
-    while ended.is_err() && !seen.held().is_empty() && Instant::now() < until {
-        ended = tokio::time::timeout(EVICTION_RETRY, &mut work).await;
-    }
-    match ended {
-        Ok(Ok(())) => tell("done: the pods have left".to_owned()),
-        Ok(Err(why)) => tell(format!("left out: {why}")),
-        Err(_) if !patience.budgets.is_zero() && !seen.held().is_empty() => {
-            return Err(seen.held().join("; "));
-        }
-        Err(_) => tell(format!(
-            "its {} s are over; still here: {}",
-            patience.pods.as_secs(),
-            shown(&seen.left())
-        )),
-    }
-    Ok(())
-}
-
-/// What the last look saw.
-#[derive(Default)]
-struct Seen(Mutex<(Vec<String>, Vec<String>)>);
-
-impl Seen {
-    fn lock(&self) -> MutexGuard<'_, (Vec<String>, Vec<String>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Pods that are here still.
-    fn left(&self) -> Vec<String> {
-        self.lock().0.clone()
-    }
-
-    /// Which of them a disruption budget holds, and why.
-    fn held(&self) -> Vec<String> {
-        self.lock().1.clone()
-    }
-}
-
-async fn evict(
-    client: &KubeClient,
-    name: &str,
-    seen: &Seen,
-    tell: &(impl Fn(String) + Sync),
-) -> Result<(), String> {
-    let here = format!("spec.nodeName={name}");
-    let here = format!("/api/v1/pods?fieldSelector={}", escaped(&here));
-    let version = eviction_version(client).await.map_err(|e| e.to_string())?;
-    let mut refusals = BTreeSet::new();
-    loop {
-        let pods = match client.get::<List<Pod>>(&here).await {
-            Ok(pods) => pods.items(),
-            // An API server that is away for a while takes no budget back.
-            Err(error) if !seen.held().is_empty() => {
-                let silence = format!("asks again: {error}");
-                if refusals.insert(silence.clone()) {
-                    tell(silence);
-                }
-                tokio::time::sleep(EVICTION_RETRY).await;
-                continue;
-            }
-            Err(error) => return Err(error.to_string()),
-        };
-        let pods: Vec<_> = pods.into_iter().filter(leaves).collect();
-        let names: Vec<_> = pods.iter().map(full_name).collect();
-        if names != seen.left() {
-            tell(match names.len() {
-                0 => "no pods left".to_owned(),
-                count => format!("{count} pods have to leave: {}", shown(&names)),
-            });
-            seen.lock().0 = names;
-        }
-        if pods.is_empty() {
-            return Ok(());
-        }
-        let (mut held, before) = (Vec::new(), seen.held());
-        let stay = |pod: &&Pod| pod.metadata.deletion_timestamp.is_none();
-        for pod in pods.iter().filter(stay) {
-            let whom = format!("cannot evict {}: ", full_name(pod));
-            match evict_one(client, pod, &version).await {
-                // Gone already: the next list tells.
-                Ok(()) | Err(Error::Refused { code: 404, .. }) => {}
-                Err(error) => {
-                    let refusal = format!("{whom}{error}");
-                    match error {
-                        // Too many requests: a disruption budget, for now.
-                        Error::Refused { code: 429, .. } => held.push(refusal.clone()),
-                        Error::Refused { code, .. } if code < 500 => {}
-                        // Nobody has answered: what was said last holds.
-                        _ => held.extend(before.iter().find(|one| one.starts_with(&whom)).cloned()),
-                    }
-                    if refusals.insert(refusal.clone()) {
-                        tell(refusal);
-                    }
-                }
-            }
-        }
-        seen.lock().1 = held;
-        tokio::time::sleep(EVICTION_RETRY).await;
     }
 }
 

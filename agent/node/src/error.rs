@@ -67,6 +67,12 @@ pub enum NodeError {
         /// Why.
         why: String,
     },
+    /// It was planned for an order that is open no more.
+    #[error("the order was called off")]
+    CalledOff,
+    /// An order could not be ended.
+    #[error("{0}")]
+    Order(String),
     /// The ledger could not be written.
     #[error(transparent)]
     Ledger(#[from] crate::ledger::LedgerError),

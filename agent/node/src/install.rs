@@ -4,6 +4,7 @@ mod boot_entry;
 mod fat;
 mod layout;
 pub mod medium;
+mod renew;
 mod state;
 mod sync_time;
 mod write;
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 use crate::boot;
 use crate::ledger::Acceptance;
 use crate::systemd::Systemd;
-use crate::{disks, kernel_arguments};
+use crate::{Tell, disks, kernel_arguments};
 
 use write::Source;
 
@@ -53,9 +54,6 @@ pub enum Progress {
     /// The machine restarts from its disk, of which there may be something to say.
     Done(String),
 }
-
-/// Hears what happens: to what, and what it is.
-pub type Tell = Arc<dyn Fn(&str, String) + Send + Sync>;
 
 /// Installs this machine, once at a time.
 pub struct Installer {
@@ -92,14 +90,7 @@ impl Installer {
     /// how it ends.
     pub fn begin(self: &Arc<Self>, disk: &Disk, accepted: Acceptance) {
         let device = disk.path.clone();
-        let first = |progress: &mut Progress| {
-            if matches!(progress, Progress::Doing { .. } | Progress::Done(_)) {
-                return false;
-            }
-            *progress = doing(&device, "partitions", 0);
-            true
-        };
-        if !self.progress.send_if_modified(first) {
+        if !self.claim(&device) {
             return;
         }
         let name = accepted.bundle.config.hostname().to_string();
@@ -127,6 +118,17 @@ impl Installer {
                 }
             }
         });
+    }
+
+    /// Whether nothing else is under way; then this is.
+    fn claim(&self, device: &str) -> bool {
+        self.progress.send_if_modified(|progress| {
+            let free = !matches!(progress, Progress::Doing { .. } | Progress::Done(_));
+            if free {
+                *progress = doing(device, "partitions", 0);
+            }
+            free
+        })
     }
 
     fn tell(&self, name: &str, what: &str) {
@@ -158,11 +160,18 @@ impl Installer {
         let speed = blocking(move || state::keep(&partition, accepted)).await?;
         let (source, target) = (self.source.clone(), disk.clone());
         blocking(move || write::finish(&source, &target, layout)).await?;
+        at("boot entry", 99);
+        self.start_from(&disk, &arguments).await;
+        Ok(speed)
+    }
+
+    /// Tells the boot loader of kernel arguments, and the firmware of the disk.
+    async fn start_from(&self, disk: &Path, arguments: &[String]) {
         // Good from the first boot on, and written down again then, if it cannot be now.
         let told = async {
-            let loader = disks::partition(&disk, "esp").await?;
+            let loader = disks::partition(disk, "esp").await?;
             write::forget(&loader)?;
-            kernel_arguments::install(&loader, &arguments).await
+            kernel_arguments::install(&loader, arguments).await
         };
         if let Err(error) = told.await {
             self.tell(
@@ -170,12 +179,13 @@ impl Installer {
                 &format!("starts without its kernel arguments at first: {error:#}"),
             );
         }
-        at("boot entry", 99);
-        if let Err(error) = boot_entry::prefer(&disk).await {
-            let why = format!("the firmware was not told to start {device} first: {error:#}");
+        if let Err(error) = boot_entry::prefer(disk).await {
+            let why = format!(
+                "the firmware was not told to start {} first: {error:#}",
+                disk.display()
+            );
             self.tell("the machine", &why);
         }
-        Ok(speed)
     }
 }
 

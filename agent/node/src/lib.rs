@@ -18,7 +18,7 @@ mod crash_matrix;
 pub mod devices;
 pub mod disk_space;
 pub mod disks;
-pub mod drain;
+mod drain;
 pub mod durable;
 pub mod endpoint;
 pub mod error;
@@ -39,18 +39,20 @@ pub mod kubelet_state;
 pub mod ledger;
 mod links;
 mod locked_secrets;
-pub mod logind;
+mod logind;
 pub mod neighbours;
 mod observe;
+pub mod orders;
 pub mod pods;
 pub mod pressure;
 mod probe;
 mod programs;
 mod proxy;
 pub mod release;
-pub mod retire;
+pub mod reset;
+mod retire;
 pub mod routes;
-pub mod shutdown;
+
 pub mod signer;
 pub mod sources;
 mod steady;
@@ -71,15 +73,18 @@ use machine_plan::membership::Membership;
 use machine_plan::observed::Probe;
 
 use crate::ledger::{Entry, Ledger};
-use crate::shutdown::ShutdownState;
-pub use api_access::{access, access_going_down};
+use crate::orders::Orders;
+pub use api_access::access;
 pub use error::NodeError;
 
 /// Where this boot's notes are: what units were started with, what was applied.
-const NOTES: &str = "/run/machined";
+pub const NOTES: &str = "/run/machined";
 
 /// There while this machine is about to go down: it no longer holds what it shares.
 pub const LEAVING: &str = "/run/machined/leaving";
+
+/// Hears what happens: to what, and what it is.
+pub type Tell = Arc<dyn Fn(&str, String) + Send + Sync>;
 
 /// The real machine.
 pub struct Node {
@@ -97,19 +102,18 @@ pub struct Node {
     data: etcd::data::Data,
     etcd_memory: etcd::memory::EtcdMemory,
     locked_secrets: locked_secrets::LockedSecrets,
-    shutdown: ShutdownState,
+    orders: Arc<Orders>,
     /// See [`machine_plan::observed::KubeSeen::renewed`].
     renewed: AtomicI64,
 }
 
 impl Node {
     /// Connects to the system bus. `asked`: what is known of a worker kubelet's certificate.
-    /// `going`: whether the API has the machine go down.
     pub fn new(
         systemd: systemd::Systemd,
         ledger: Arc<Ledger>,
         asked: Arc<kubelet::CertificateRequests>,
-        shutdown: ShutdownState,
+        orders: Arc<Orders>,
     ) -> Self {
         let data = etcd::data::Data::default();
         if let Ok(order) = ledger.etcd_order() {
@@ -129,7 +133,7 @@ impl Node {
             data,
             etcd_memory: etcd::memory::EtcdMemory::default(),
             locked_secrets: locked_secrets::LockedSecrets::default(),
-            shutdown,
+            orders,
             renewed: AtomicI64::new(0),
         }
     }

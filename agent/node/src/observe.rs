@@ -44,13 +44,13 @@ impl Node {
         let (host, etcd, kube) =
             futures_util::join!(host::ask(&look), etcd::ask(&look), kube::ask(&look));
         // Asked before and after whose turn it is: an order that begins or ends meanwhile counts.
-        orders.going_down |= self.shutdown.in_progress();
+        orders.going_down |= self.orders.in_progress();
         let holds_virtual_ip = crate::facts::holds_virtual_ip(&entry.bundle.config);
         let etcd = etcd.seen(&look, holds_virtual_ip).await;
         // Volumes after etcd's data: data that goes with its disk is not gone for good.
         let host = host.seen(&look, holds_virtual_ip);
         let kube = kube.seen(&look, &host);
-        orders.retire = self.shutdown.retire();
+
         Observed {
             host,
             etcd,
@@ -63,9 +63,11 @@ impl Node {
         let bootstrap = self.ledger.bootstrap_order().ok().flatten();
         let bootstrap = bootstrap.as_ref();
         let (etcd, restored, etcd_runs) = self.etcd_order();
+        let (machine, retire) = self.orders.seen().unzip();
         OrdersSeen {
-            going_down: self.shutdown.in_progress(),
-            retire: self.shutdown.retire(),
+            going_down: self.orders.in_progress(),
+            machine,
+            retire: retire.unwrap_or_default(),
             etcd,
             restored,
             etcd_runs,

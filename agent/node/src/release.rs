@@ -19,6 +19,7 @@ use super::{boot_loader, firmware, kernel_arguments};
 use crate::durable;
 
 pub use accepts::accepts;
+pub(crate) use slot::EMPTY;
 
 /// Where a release lies until it is written, and its manifest afterwards.
 const FOLDER: &str = "/var/lib/machined/release";
@@ -37,7 +38,7 @@ pub const RECEIVED: &str = "received.json";
 const READY: &str = "ready.json";
 
 /// Who has ordered what is started next.
-const ORDER: &str = "order.json";
+const ORDER: &str = "/run/machined/release-order";
 
 /// Names of partitions with a `/usr`.
 const USR: &str = "usr-";
@@ -180,10 +181,10 @@ pub fn begin() {
 
 /// Keeps an order, for [`run`] to carry out.
 pub fn order(order: &Order) -> anyhow::Result<()> {
-    let path = Path::new(FOLDER).join(ORDER);
-    durable::make_directories(Path::new(FOLDER))?;
-    durable::replace(&path, &serde_json::to_vec(order)?, 0o600)
-        .with_context(|| format!("write {}", path.display()))
+    Ok(crate::files::set_note(
+        Path::new(ORDER),
+        &serde_json::to_string(order)?,
+    )?)
 }
 
 fn read<T: serde::de::DeserializeOwned>(path: PathBuf) -> anyhow::Result<T> {
@@ -193,7 +194,9 @@ fn read<T: serde::de::DeserializeOwned>(path: PathBuf) -> anyhow::Result<T> {
 
 /// Has the boot loader start the ordered version next. Right before the machine restarts: until then any start is this version's.
 async fn start() -> anyhow::Result<()> {
-    let order: Order = read(Path::new(FOLDER).join(ORDER))?;
+    let order: Order = read(ORDER.into())?;
+    // An agent that ended right after this asks again.
+    stay().await?;
     let running = running();
     let esp = Esp::booted()
         .await?
@@ -248,14 +251,30 @@ async fn stay() -> anyhow::Result<()> {
     let Some(esp) = Esp::booted().await? else {
         return Ok(());
     };
-    let there = boot_loader::all(esp.path())?;
-    if let Some(start) =
-        starts::first(&there).filter(|start| start.is_try() && start.what.version.is_some())
-    {
-        boot_loader::remove(esp.path(), start)?;
-    }
+    take_back(esp.path(), running())?;
     let ordered = Record::last().filter(|record| record.boot == crate::boot::boot_id());
     ordered.map_or(Ok(()), |record| record.called_off().keep())
+}
+
+/// For a reset: of the disk's systems only the running one stays, without a config's kernel arguments. Which other one could be gone back
+/// to is forgotten with the state.
+pub(crate) async fn forget_others(disk: &Path) -> anyhow::Result<()> {
+    let command_line = kernel_arguments::command_line();
+    let usr =
+        esp::usr_hash(&command_line).context("the kernel does not say which system it runs")?;
+    write::plain_start(Esp::mount(Path::new(esp::OWN)).await?.path(), usr)?;
+    slot::clear_all(disk, usr).await
+}
+
+/// Removes the entry by which another version would start.
+fn take_back(root: &Path, running: Version) -> anyhow::Result<()> {
+    let there = boot_loader::all(root)?;
+    let ordered = |start: &&Start| {
+        start.is_try() && start.what.version.is_some_and(|version| version != running)
+    };
+    starts::first(&there)
+        .filter(ordered)
+        .map_or(Ok(()), |start| boot_loader::remove(root, start))
 }
 
 #[cfg(test)]
@@ -282,6 +301,29 @@ mod tests {
         let left = ordered.called_off();
         assert_eq!((trying(&left), left.floor()), (None, version("1.0.0")));
         assert_eq!(left.seen_by(version("1.1.0"), false).outcome, None);
+    }
+
+    #[test]
+    fn only_the_entry_of_an_ordered_version_is_taken_back() {
+        let root = tempfile::tempdir().unwrap();
+        let all = || boot_loader::all(root.path()).unwrap();
+        for version in ["1.1.0", "1.2.0"] {
+            let what = What {
+                image: version.to_owned(),
+                version: version.parse().ok(),
+                arguments: None,
+            };
+            boot_loader::add(
+                root.path(),
+                &Start::next(&all(), what, starts::Heard::default()),
+            )
+            .unwrap();
+        }
+        let running = all().remove(0);
+        for _ in 0..2 {
+            take_back(root.path(), "1.1.0".parse().unwrap()).unwrap();
+            assert_eq!(all(), std::slice::from_ref(&running));
+        }
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! The end of what a control plane serves for its cluster, before anything else of the machine stops.
-//! The loop takes the manifests away; here their end is waited for, and said to who takes over.
+//! Their manifests are gone: here their end is waited for, and their leases are given up.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -13,6 +13,8 @@ pub mod cluster;
 #[cfg(test)]
 pub(crate) mod control_plane;
 #[cfg(test)]
+pub(crate) mod disk;
+#[cfg(test)]
 pub(crate) mod etcdutl;
 #[cfg(test)]
 pub(crate) mod external_etcd;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::{LockSeen, MaintenanceLock};
 use crate::membership::{MemberId, Membership};
-use crate::observed::Route;
+use crate::observed::{Retire, Route};
 use crate::order::Source;
 use crate::render::{Kept, Leaf, LeftOut, NodeChange};
 
@@ -281,6 +281,48 @@ pub enum Action {
     },
     /// Note in the ledger that the ordered cluster exists.
     FinishBootstrap,
+    /// Let another control plane take the virtual IP.
+    ReleaseVirtualIp {
+        /// By which order.
+        order: String,
+    },
+    /// Cordon this machine's node, and ask each pod on it once to leave.
+    EvictPods {
+        /// By which order.
+        order: String,
+        /// How many the last pass has found.
+        left: Option<usize>,
+        /// What disruption budgets said then.
+        held: Vec<String>,
+    },
+    /// Take static pods away and wait for their end.
+    StopPods {
+        /// By which order.
+        order: String,
+        /// Which.
+        pods: Retire,
+        /// Their manifests' paths.
+        manifests: Vec<String>,
+    },
+    /// Hand etcd's leadership over, prepare the next start, and have systemd stop the machine.
+    GoDown {
+        /// By which order.
+        order: String,
+    },
+    /// Forget an order, and take back what was done for it.
+    CallOff {
+        /// Which.
+        order: String,
+        /// Why.
+        why: String,
+    },
+}
+
+impl Action {
+    /// Whether it is done at every look while something is waited for: neither news, nor a reason to look again at once.
+    pub const fn repeats(&self) -> bool {
+        matches!(self, Self::EvictPods { .. })
+    }
 }
 
 /// "Kind namespace/name" of an object.

@@ -8,6 +8,9 @@ use machine_config::{DataVolume, DiskSelector, is_system_partition};
 /// The least that a machine needs: boot loader, two versions, etcd's data and its own state.
 pub const LEAST: u64 = 11_000_000_000;
 
+/// Why nothing can be put on a disk of which something is mounted.
+pub const IN_USE: &str = "it is in use";
+
 /// A disk, as the machine sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
@@ -53,11 +56,18 @@ pub enum Holds {
     Unfinished,
     /// A machine of ours.
     Machine,
+    /// One that has its state, and does not start.
+    Damaged,
     /// What somebody may still want, in words.
     Data(String),
 }
 
 impl Holds {
+    /// Whether it is a machine of ours, whole or not.
+    pub fn is_machine(&self) -> bool {
+        matches!(self, Self::Machine | Self::Damaged)
+    }
+
     fn is_free(&self) -> bool {
         matches!(self, Self::Nothing | Self::Unfinished)
     }
@@ -69,6 +79,7 @@ impl fmt::Display for Holds {
             Self::Nothing => f.write_str("empty"),
             Self::Unfinished => f.write_str("an unfinished install"),
             Self::Machine => f.write_str("an installed machine"),
+            Self::Damaged => f.write_str("an installed machine whose boot partition is damaged"),
             Self::Data(what) => f.write_str(what),
         }
     }
@@ -175,14 +186,14 @@ pub fn volume<'a>(disks: &'a [Disk], wanted: &DataVolume) -> Result<VolumeAt<'a>
     if let Some(part) = disk.parts.iter().find(own) {
         return Ok(VolumeAt::There(part));
     }
-    let may_go = wanted.erase && wanted.disk.names_one() && disk.holds != Holds::Machine;
+    let may_go = wanted.erase && wanted.disk.names_one() && !disk.holds.is_machine();
     let why = match disk.unusable {
         Some(why) => why.to_owned(),
         None if disk.holds.is_free() || may_go => return Ok(VolumeAt::Nowhere(disk)),
         None => format!("it is not empty: {}", disk.holds),
     };
     let next = match disk.holds {
-        Holds::Machine => "choose another, or empty this one elsewhere before",
+        Holds::Machine | Holds::Damaged => "choose another, or empty this one elsewhere before",
         _ => "if all of it may go, write erase: true and the disk's serial or wwn",
     };
     Err(refusal(
@@ -200,7 +211,7 @@ pub fn is_there(disks: &[Disk], wish: &DiskSelector) -> bool {
 const NAME: &str = "name one, for example by its serial";
 
 /// The one that is meant.
-fn one<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
+pub(crate) fn one<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
     let fitting: Vec<&Disk> = disks.iter().filter(|disk| fits(wish, disk)).collect();
     match fitting.as_slice() {
         [disk] => Ok(*disk),
@@ -251,10 +262,10 @@ fn fits(wish: &DiskSelector, disk: &Disk) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn disk(path: &str, serial: &str, gigabytes: u64, holds: Holds) -> Disk {
+    pub(crate) fn disk(path: &str, serial: &str, gigabytes: u64, holds: Holds) -> Disk {
         Disk {
             path: path.to_owned(),
             others: Vec::new(),

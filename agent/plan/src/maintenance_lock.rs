@@ -190,6 +190,66 @@ pub fn stand<'a>(
     }
 }
 
+/// Why this machine may not be away.
+#[derive(Debug)]
+pub enum MustStay {
+    /// etcd would lose its quorum.
+    Needed {
+        /// With the numbers.
+        why: String,
+        /// Whether a member does not answer.
+        others_silent: bool,
+    },
+    /// Another has the turn.
+    Waits(String),
+    /// At the moment it cannot be told.
+    Unclear(String),
+}
+
+impl MustStay {
+    /// Whether it may be over in a moment.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Self::Needed { others_silent, .. } => *others_silent,
+            Self::Waits(_) => false,
+            Self::Unclear(_) => true,
+        }
+    }
+
+    /// In words.
+    pub fn why(self) -> String {
+        let (Self::Needed { why, .. } | Self::Waits(why) | Self::Unclear(why)) = self;
+        why
+    }
+}
+
+/// Where this machine stands, unless the others could not do without it or it is another's turn.
+pub fn may_be_missed<'a>(
+    own: MemberId,
+    members: &[Member],
+    maintenance_lock: &'a Probe<LockSeen>,
+) -> Result<Stand<'a>, MustStay> {
+    if let Some(why) = membership::absence_refused(members, own) {
+        let others_silent = !members.iter().all(Member::answers);
+        return Err(MustStay::Needed { why, others_silent });
+    }
+    match stand(members, own, maintenance_lock) {
+        Stand::Held(maintenance_lock) => {
+            let why = format!(
+                "{}. {}",
+                maintenance_lock.held(),
+                maintenance_lock.next_step()
+            );
+            Err(MustStay::Waits(why))
+        }
+        Stand::Unknown(why) => {
+            let why = format!("cannot read the maintenance lock: {why}");
+            Err(MustStay::Unclear(why))
+        }
+        stand => Ok(stand),
+    }
+}
+
 /// What a machine's turn is for from now on. Who is about to leave is, whatever else it is told meanwhile.
 pub fn purpose(wanted: Purpose, own: MemberId, over: Option<&LockSeen>) -> Purpose {
     let leaves = |seen: &LockSeen| {

@@ -11,7 +11,7 @@ use crate::membership::{Member, MemberId};
 pub use etcd::{EtcdSeen, SlowWrites};
 pub use host::{FileSeen, HostSeen, LeafSeen, Room, Route, UnitSeen};
 pub use kube::{EndpointSilence, KnownBy, KubeSeen, NodeSeen, PeerSeen, ProxyLeft};
-pub use orders::{OrdersSeen, Restored, Retire};
+pub use orders::{Drain, OpenOrder, OrdersSeen, Restored, Retire};
 
 /// The result of one probe. An unreachable peer is a value, not an error.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]

@@ -88,7 +88,7 @@ fn what_is_observed_is_one_flat_object() {
         bootstrap_done bootstrap_earlier bootstrap_ordered bootstrap_since defragmented endpoint \
         endpoint_silence etcd_astray etcd_data etcd_health etcd_listens etcd_order etcd_runs \
         etcd_told file_systems files going_down holds_virtual_ip hostname keeps_leadership \
-        kubelet_certificate kubelet_gives_anew leads_though_slow leaves locked_secrets members \
+        kubelet_certificate kubelet_gives_anew leads_though_slow leaves locked_secrets machine_order members \
         members_falter membership node node_ip on_trial peers proxy_left renewed restored retire \
         routes serving serving_told slow_writes static_pods turn units up";
     assert_eq!(keys(Observed::default()), known);

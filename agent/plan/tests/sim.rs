@@ -12,8 +12,8 @@
 //! in which nobody answered; agents killed before an effect, after it and while it is on its way; power,
 //! partitions, slow disks, clocks that jump; etcd's data, the ledger or both lost; a machine replaced
 //! under another name, another address or both, or set up by mistake under another's name. Orders:
-//! bootstrap, removal of dead members and by force of live ones, leave and discard, reboot and shutdown
-//! with their guard and a while before they are carried out, another document, another address with or
+//! bootstrap, removal of dead members and by force of live ones, leave and discard; reboot, shutdown,
+//! upgrade, rollback and reset as records, step by step, forced or called off; a medium that renews; another document, another address with or
 //! without the last one, and whatever `status` says is next. Members find each other where the list has
 //! them: what they tell each other arrives as long as one of the two finds the other, as with etcd's own
 //! streams and posts.
@@ -21,7 +21,8 @@
 //! Never: two clusters; the quorum lost, or risked by one more member, by our own act on what is so; two
 //! machines away at once by our own act; a member that begins anew; a member taken out whose data is
 //! there; a second learner asked for; a vote forgotten or remembered too soon; a learner, or another's
-//! member, listed elsewhere. In the end: every machine a voter that remembers it, is listed where it is,
+//! member, listed elsewhere; a voter's data wiped unforced; a start prepared for an order that is no more; a
+//! renewal left half done. In the end: no order open; every machine a voter that remembers it, is listed where it is,
 //! runs by the document accepted last and serves the API; nobody else a member; the order done; nobody's
 //! turn.
 //!
@@ -51,6 +52,8 @@ mod invariants;
 mod machine;
 #[path = "sim/operator.rs"]
 mod operator;
+#[path = "sim/orders.rs"]
+mod orders;
 #[path = "sim/schedule.rs"]
 mod schedule;
 #[path = "sim/shrink.rs"]

@@ -304,6 +304,21 @@ pub struct StatusResponse {
     /// The system's versions, and what became of the last upgrade.
     #[prost(message, optional, tag = "14")]
     pub system: ::core::option::Option<SystemVersions>,
+    /// The open reboot, shutdown, upgrade or reset, if there is one. The stage "order" says how far it is.
+    #[prost(message, optional, tag = "15")]
+    pub order: ::core::option::Option<Order>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Order {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// "reboot", "shutdown", "upgrade" or "reset". More may come.
+    #[prost(string, tag = "2")]
+    pub verb: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub by: ::prost::alloc::string::String,
+    #[prost(int64, tag = "4")]
+    pub ordered_ms: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SystemVersions {
@@ -771,8 +786,12 @@ pub struct UpgradeRequest {
     #[prost(uint32, tag = "4")]
     pub budget_seconds: u32,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpgradeResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpgradeResponse {
+    /// The order's id.
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebootRequest {
     /// Seconds that pods are given to leave before the machine goes down whether
@@ -787,8 +806,12 @@ pub struct RebootRequest {
     #[prost(uint32, tag = "3")]
     pub budget_seconds: u32,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RebootResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebootResponse {
+    /// The order's id.
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShutdownRequest {
     /// As for a reboot.
@@ -799,8 +822,72 @@ pub struct ShutdownRequest {
     #[prost(uint32, tag = "3")]
     pub budget_seconds: u32,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShutdownResponse {
+    /// The order's id.
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetRequest {
+    /// As for a reboot.
+    #[prost(uint32, tag = "1")]
+    pub drain_seconds: u32,
+    /// Neither drain nor leave etcd: for a cluster that is gone, and for its last member.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+    #[prost(uint32, tag = "3")]
+    pub budget_seconds: u32,
+    /// Only say what would be lost, and what speaks against it.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    #[prost(enumeration = "ResetScope", tag = "5")]
+    pub scope: i32,
+    /// Further disks to wipe, each by its serial number or WWN.
+    #[prost(string, repeated, tag = "6")]
+    pub disks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Remove signatures and partitions only: the data can be recovered from the disks.
+    #[prost(bool, tag = "7")]
+    pub quick: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetResponse {
+    /// The order's id; empty after a dry run, and where it is refused.
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+    /// For a person, a line each.
+    #[prost(string, repeated, tag = "2")]
+    pub lost: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The name of the Node that goes with it; empty where none does.
+    #[prost(string, tag = "5")]
+    pub node: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelOrderRequest {
+    /// Its id; empty for whichever is open.
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelOrderResponse {
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteNodeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The id of the reset. The Node is deleted only if its machine has marked it with this, as it does when nothing can
+    /// call the reset off any more.
+    #[prost(string, tag = "2")]
+    pub order: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ShutdownResponse {}
+pub struct DeleteNodeResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignCertificateRequest {
     /// PKCS#10, PEM, at most 8 KiB. Only its key is taken: the certificate's names
@@ -978,6 +1065,42 @@ impl Intermediate {
             "INTERMEDIATE_OBSERVED" => Some(Self::Observed),
             "INTERMEDIATE_DESIRED" => Some(Self::Desired),
             "INTERMEDIATE_PLAN" => Some(Self::Plan),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ResetScope {
+    /// Refused.
+    Unspecified = 0,
+    /// The state partition. The machine's member of etcd and its Node stay in the cluster.
+    State = 1,
+    /// That, and etcd's data.
+    Etcd = 2,
+    /// Those, and all other local disks.
+    Everything = 3,
+}
+impl ResetScope {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RESET_SCOPE_UNSPECIFIED",
+            Self::State => "RESET_SCOPE_STATE",
+            Self::Etcd => "RESET_SCOPE_ETCD",
+            Self::Everything => "RESET_SCOPE_EVERYTHING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESET_SCOPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RESET_SCOPE_STATE" => Some(Self::State),
+            "RESET_SCOPE_ETCD" => Some(Self::Etcd),
+            "RESET_SCOPE_EVERYTHING" => Some(Self::Everything),
             _ => None,
         }
     }
@@ -2356,6 +2479,78 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Shutdown"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes the machine out of its cluster and restarts it; it wipes its disks then, and waits for a config.
+        pub async fn reset(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResetResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/Reset",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "Reset"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Calls off the open reboot, shutdown, upgrade or reset. FAILED_PRECONDITION where there is none, or it is too late.
+        pub async fn cancel_order(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelOrderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOrderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/CancelOrder",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "CancelOrder"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes the Node of a machine that was reset: a worker may not delete its own. Control planes only.
+        pub async fn delete_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/DeleteNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "DeleteNode"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Bootstrap tokens, by which nodes join with kubeadm. Control planes only.
         pub async fn create_token(
             &mut self,
@@ -2702,6 +2897,27 @@ pub mod machine_service_server {
             request: tonic::Request<super::ShutdownRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ShutdownResponse>,
+            tonic::Status,
+        >;
+        /// Takes the machine out of its cluster and restarts it; it wipes its disks then, and waits for a config.
+        async fn reset(
+            &self,
+            request: tonic::Request<super::ResetRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResetResponse>, tonic::Status>;
+        /// Calls off the open reboot, shutdown, upgrade or reset. FAILED_PRECONDITION where there is none, or it is too late.
+        async fn cancel_order(
+            &self,
+            request: tonic::Request<super::CancelOrderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOrderResponse>,
+            tonic::Status,
+        >;
+        /// Deletes the Node of a machine that was reset: a worker may not delete its own. Control planes only.
+        async fn delete_node(
+            &self,
+            request: tonic::Request<super::DeleteNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNodeResponse>,
             tonic::Status,
         >;
         /// Bootstrap tokens, by which nodes join with kubeadm. Control planes only.
@@ -4251,6 +4467,140 @@ pub mod machine_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ShutdownSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.MachineService/Reset" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::ResetRequest> for ResetSvc<T> {
+                        type Response = super::ResetResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::reset(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.MachineService/CancelOrder" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelOrderSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::CancelOrderRequest>
+                    for CancelOrderSvc<T> {
+                        type Response = super::CancelOrderResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelOrderRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::cancel_order(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelOrderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.MachineService/DeleteNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteNodeSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::DeleteNodeRequest>
+                    for DeleteNodeSvc<T> {
+                        type Response = super::DeleteNodeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::delete_node(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteNodeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

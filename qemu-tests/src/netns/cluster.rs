@@ -215,12 +215,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits for a machine that reboots by itself, and has it come back.
-    pub fn rebooted(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
-        let (node, net, programs) = self.wired(name)?;
+    /// Waits for a machine that reboots by itself, and leaves it off.
+    pub fn ended(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
+        let (node, net, _) = self.wired(name)?;
         let ended = node.ended(net, seconds)?;
         ensure!(ended == Ended::Reboot, "{name} is {ended:?}");
-        node.power_on(net, programs)
+        Ok(())
+    }
+
+    /// The same, and has it come back.
+    pub fn rebooted(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
+        self.ended(name, seconds)?;
+        self.power_on(&[name])
     }
 
     /// Cuts a machine's cable, or joins it.

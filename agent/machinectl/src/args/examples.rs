@@ -40,6 +40,7 @@ const ALL: &[Examples] = &[
     ("media", &[
         "machinectl media --image medium.iso --secrets demo/secrets.yaml -o demo.iso",
         "machinectl media --image medium.iso --machine demo/cp1.yaml -o cp1.iso",
+        "machinectl media --image medium.iso --renew -o renew.iso",
     ]),
     ("confirm", &["machinectl confirm -n cp1"]),
     ("config", &["machinectl config get -n cp1", "machinectl config diff -n cp1 -f cp1.yaml"]),
@@ -85,6 +86,8 @@ const ALL: &[Examples] = &[
     ("rollback", &["machinectl rollback -n cp1"]),
     ("reboot", &["machinectl reboot -n cp1 --wait", "machinectl reboot -n cp1,cp2,cp3"]),
     ("shutdown", &["machinectl shutdown -n w1"]),
+    ("reset", &["machinectl reset -n w1 --dry-run", "machinectl reset -n w1 --disk S64GNX0T", "machinectl reset -n cp1,cp2,cp3 --wipe everything --force --yes"]),
+    ("cancel", &["machinectl cancel -n w1"]),
     ("context", &["machinectl context list", "machinectl context use demo"]),
     ("context list", &["machinectl context list"]),
     ("context use", &["machinectl context use demo"]),

@@ -65,6 +65,9 @@ pub struct MediaArgs {
     /// for: FILE=SERIAL, its UUID or the hardware address of a card.
     #[arg(long = "machine", value_name = "FILE[=MACHINE]")]
     pub machines: Vec<String>,
+    /// Machines that start from it and have an earlier version on their disk get this one, unasked. Their config and data stay.
+    #[arg(long)]
+    pub renew: bool,
     /// Put secrets onto an image for PXE and HTTP boot although boot servers give it to everybody who asks: only machines that may have
     /// them reach yours.
     #[arg(long)]

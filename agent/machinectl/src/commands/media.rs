@@ -19,7 +19,10 @@ const PIECE: usize = 4 << 20;
 
 /// Writes it.
 pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
-    let mut medium = Medium::default();
+    let mut medium = Medium {
+        renew: args.renew,
+        ..Medium::default()
+    };
     if let Some(path) = &args.secrets {
         let secrets = documents::read_secrets(path)?;
         medium.enrolment = Some(identity::medium_bundle(&secrets, args.ttl)?);
@@ -89,6 +92,11 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
         };
         crate::tell!(
             "{any} machine that starts from it becomes {name}: for several say which, --machine FILE=SERIAL"
+        );
+    }
+    if args.renew {
+        crate::tell!(
+            "it renews each installed machine that starts from it and has an earlier version: start one control plane at a time"
         );
     }
     if secret {

@@ -1,9 +1,9 @@
-//! `reboot` and `shutdown`.
+//! `reboot`, `shutdown` and `cancel`.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use machined_proto::v1::{RebootRequest, ShutdownRequest};
+use machined_proto::v1::{CancelOrderRequest, RebootRequest, ShutdownRequest};
 
 use crate::args::{Common, PowerArgs, RebootArgs};
 use crate::command;
@@ -116,6 +116,18 @@ pub(super) async fn shutdown(common: &Common, args: PowerArgs) -> Result<(), Fai
             .map(drop)
     });
     report(outcomes.await, "shuts down")
+}
+
+/// Calls the open order of the named machines off.
+pub(super) async fn cancel(common: &Common, order: String) -> Result<(), Failure> {
+    let (session, request) = (&Session::open(common)?, &CancelOrderRequest { order });
+    let outcomes = fleet::ask(session.named_targets("cancel")?, |target| async move {
+        let link = session.connect(&target).await?;
+        link.call("cancel", link.machine().cancel_order(request.clone()))
+            .await
+            .map(drop)
+    });
+    report(outcomes.await, "called off")
 }
 
 fn report(outcomes: Vec<Outcome<()>>, does: &str) -> Result<(), Failure> {

@@ -45,7 +45,13 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
             ("", 0) if status.next_boot.is_empty() => String::new(),
             ("", 0) => "the next boot changes something".to_owned(),
             ("", at) => format!("a try goes back at {} unless confirmed", time::shown(at)),
-            (what, _) => format!("it goes down: {what}"),
+            (what, _) => match &status.order {
+                Some(order) => format!(
+                    "it goes down: {} ({}, by {})",
+                    order.verb, order.id, order.by
+                ),
+                None => format!("it goes down: {what}"),
+            },
         };
         vec![
             node.to_owned(),
@@ -142,5 +148,8 @@ pub(super) fn shape(status: &StatusResponse) -> Value {
         "revertAt": time::shown(status.revert_at_ms),
         "nextBoot": status.next_boot,
         "goingDown": status.going_down,
+        "order": status.order.as_ref().map(|order| json!({
+            "id": order.id, "verb": order.verb, "by": order.by, "since": time::shown(order.ordered_ms),
+        })),
     })
 }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use machined_proto::v1::EventsRequest;
+use machined_proto::v1::{EventsRequest, StatusRequest};
 
 use super::{Goal, POLL_INTERVAL, Progress, boot, follow};
 use crate::client::Link;
@@ -59,6 +59,8 @@ pub async fn restarted(
                 Ok(_) => progress.tell("boot", "it has not gone down yet"),
                 Err(failure) if failure.kind == Kind::Usage => return Err(failure),
                 Err(failure) => {
+                    // An agent that was only restarted goes on with the order, and counts its events anew.
+                    heard = 0;
                     down.set(true);
                     progress.tell("connection", &failure.message);
                 }
@@ -82,6 +84,69 @@ pub async fn restarted(
     Ok(())
 }
 
+/// For so many questions in a row a machine has to be silent: an agent that is only restarted is back before.
+const SILENT: u32 = 6;
+
+/// Waits until a machine has gone down by this order, after which it knows none of its clients.
+pub async fn gone(
+    session: &Session,
+    target: &Target,
+    order: &str,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    let (mut heard, mut silent) = (0, 0);
+    let ended = async {
+        while silent < SILENT {
+            let asked = async {
+                let link = session.connect(target).await?;
+                let status = link
+                    .call("status", link.machine().status(StatusRequest {}))
+                    .await?;
+                // After the status: an order that has ended has said why.
+                Ok::<_, Failure>((status, orders(&link, &mut heard, progress).await))
+            };
+            match asked.await {
+                Ok((_, Some(why))) => {
+                    return Err(Failure::failed(format!("{target}: {why}")).next(GOES_ON));
+                }
+                Ok((status, None))
+                    if status.order.as_ref().is_some_and(|open| open.id == order) =>
+                {
+                    silent = 0;
+                    let stage = status
+                        .stages
+                        .iter()
+                        .filter(|stage| stage.name == "order" && !stage.message.is_empty());
+                    stage.for_each(|stage| progress.tell("order", &stage.message));
+                }
+                // It has a config again, from a seed or a URL.
+                Ok((status, None)) if status.order.is_none() && silent > 0 => break,
+                Ok(_) => {
+                    return Err(Failure::failed(format!(
+                        "{target}: {order} is not being carried out any more"
+                    ))
+                    .next("machinectl status, machinectl events"));
+                }
+                Err(_) => (heard, silent) = (0, silent + 1),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(timeout, ended)
+        .await
+        .unwrap_or_else(|_| {
+            let message = format!(
+                "{target}: has not gone down within {}; {order} goes on",
+                time::span(timeout)
+            );
+            Err(Failure::unreachable(message).next(
+                "machinectl status says what it waits for, and machinectl cancel calls it off",
+            ))
+        })
+}
+
 /// Tells what comes of an order to go down, and ends where the machine stays: it says nothing of its order itself but that.
 async fn orders(link: &Link, heard: &mut u64, progress: &mut Progress) -> Option<String> {
     let request = EventsRequest {
@@ -101,7 +166,10 @@ async fn orders(link: &Link, heard: &mut u64, progress: &mut Progress) -> Option
         }
     }
     for event in new {
-        if matches!(event.object.as_str(), "reboot" | "shutdown" | "upgrade") {
+        if matches!(
+            event.object.as_str(),
+            "reboot" | "shutdown" | "upgrade" | "reset"
+        ) {
             return Some(event.message);
         }
         progress.tell(&event.object, &event.message);

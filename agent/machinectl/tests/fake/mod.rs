@@ -431,6 +431,18 @@ impl MachineService for Fake {
         })
     }
     async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
+        let reset = format!("{} reset", self.name);
+        if self.seen.mood != Mood::Held
+            && self
+                .seen
+                .done
+                .lock()
+                .unwrap()
+                .iter()
+                .any(|did| did.starts_with(&reset))
+        {
+            return Err(Status::unavailable("it is down"));
+        }
         let well = self.is_well();
         answer(StatusResponse {
             hostname: self.name.clone(),
@@ -767,17 +779,44 @@ impl MachineService for Fake {
         }
         drop(system);
         self.done(&format!("starts {version}"));
-        answer(UpgradeResponse {})
+        answer(UpgradeResponse::default())
     }
     async fn reboot(&self, request: Request<RebootRequest>) -> Answer<RebootResponse> {
         self.goes_down(request.into_inner().force)?;
         self.done("reboot");
-        answer(RebootResponse {})
+        answer(RebootResponse::default())
     }
     async fn shutdown(&self, request: Request<ShutdownRequest>) -> Answer<ShutdownResponse> {
         self.goes_down(request.into_inner().force)?;
         self.done("shutdown");
-        answer(ShutdownResponse {})
+        answer(ShutdownResponse::default())
+    }
+    async fn reset(&self, request: Request<ResetRequest>) -> Answer<ResetResponse> {
+        let asked = request.into_inner();
+        let refused = self.seen.mood == Mood::Refuses && !asked.force;
+        if !asked.dry_run && !refused {
+            self.done(&format!("reset {:?} {:?}", asked.scope(), asked.disks));
+        }
+        answer(ResetResponse {
+            order: "reset-1".into(),
+            lost: vec!["all of /dev/sdb (serial S1)".into()],
+            refused: ["the last member", "no such disk"]
+                .map(Into::into)
+                .into_iter()
+                .filter(|_| refused)
+                .collect(),
+            ..Default::default()
+        })
+    }
+    async fn cancel_order(
+        &self,
+        request: Request<CancelOrderRequest>,
+    ) -> Answer<CancelOrderResponse> {
+        self.done(&format!("cancel {}", request.into_inner().order));
+        answer(CancelOrderResponse::default())
+    }
+    async fn delete_node(&self, _: Request<DeleteNodeRequest>) -> Answer<DeleteNodeResponse> {
+        answer(DeleteNodeResponse {})
     }
 }
 

@@ -98,6 +98,7 @@ const TABLE: &[(&str, Access)] = &[
     ("/machine.v1.MachineService/EtcdDefragment", OPERATOR),
     ("/machine.v1.MachineService/Reboot", OPERATOR),
     ("/machine.v1.MachineService/Shutdown", OPERATOR),
+    ("/machine.v1.MachineService/CancelOrder", OPERATOR),
 ];
 
 /// What the method at this path asks of its caller.

@@ -2,9 +2,8 @@
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use machine_config::EncryptionKeys;
+use machine_config::{EncryptionKeys, MachineConfig};
 use machine_node::backup::folder::Kept;
-use machine_node::drain::Patience;
 use machine_node::etcd::Snapshot;
 use machine_node::kube::tokens::{TokenError, TokenSeen};
 use machine_node::ledger::Witnesses;
@@ -13,6 +12,7 @@ use machine_plan::etcd_health::EtcdSeen;
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
 use machine_plan::membership::{Member, MemberId};
 use machine_plan::recovery::Survey;
+use machine_plan::reset::Storage;
 use machine_plan::snapshot::Encrypted;
 use machine_plan::trial::Works;
 use serde_json::Value;
@@ -31,26 +31,16 @@ pub trait Units: Send + Sync {
 
 /// How the machine goes down, and what has to agree.
 pub trait Power: Send + Sync {
-    /// Asks pods to leave before the machine goes down, for no longer than this. What comes of it
-    /// is told as events. The error says which pods disruption budgets hold: the machine is to stay.
-    fn drain(&self, patience: Patience) -> BoxFuture<'_, Result<(), String>>;
-    /// Takes back what [`Power::drain`] did: the machine stays up after all.
-    fn stay(&self) -> BoxFuture<'_, Result<(), String>>;
     /// Whether this machine may go down for a while: then it has its turn, until it is well again or
     /// stays. The error says why not: etcd's quorum would not survive it, with the numbers, or another
     /// machine has its turn.
     fn may_go_down(&self, how: Purpose) -> BoxFuture<'_, Result<(), String>>;
     /// Whose turn it is to be away, if it is anybody's.
     fn lock_holder(&self) -> BoxFuture<'_, Result<Option<MaintenanceLock>, String>>;
-    /// Waits until controller manager and scheduler here, which were told to, have ended, and lets
-    /// others take their leases over at once.
-    fn controllers_end(&self) -> BoxFuture<'_, Result<(), String>>;
-    /// Waits until the API server here, which was told to, has ended.
-    fn api_server_ends(&self) -> BoxFuture<'_, Result<(), String>>;
-    /// Begins an orderly reboot.
-    fn reboot(&self) -> BoxFuture<'_, Result<(), String>>;
-    /// Begins an orderly power-off.
-    fn shutdown(&self) -> BoxFuture<'_, Result<(), String>>;
+    /// Takes an order's last step without waiting for a look.
+    fn go_down(&self, order: String) -> BoxFuture<'_, Result<(), String>>;
+    /// Forgets an order, and takes back what was done for it.
+    fn call_off(&self, order: String, why: String) -> BoxFuture<'_, Result<(), String>>;
     /// Which neighbours answer now.
     fn witnesses(&self) -> BoxFuture<'_, Witnesses>;
 }
@@ -117,13 +107,17 @@ pub trait Versions: Send + Sync {
     fn works(&self) -> BoxFuture<'_, Works>;
     /// Has the release that was received written beside the system that runs, and tells how far that is until it is done.
     fn write_release(&self) -> BoxStream<'static, Result<release::Progress, String>>;
-    /// Has the boot loader start another version next.
-    fn start_version(&self, order: release::Order) -> BoxFuture<'_, Result<(), String>>;
-    /// Takes that back.
-    fn start_this_version(&self) -> BoxFuture<'_, Result<(), String>>;
+}
+
+/// What a reset needs beyond its order.
+pub trait Resets: Send + Sync {
+    /// This machine's disks.
+    fn storage(&self, config: MachineConfig) -> BoxFuture<'_, Storage>;
+    /// Deletes the node of another machine, which has given it up by this order.
+    fn delete_node(&self, name: String, order: String) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// All of it.
-pub trait NodeControl: Units + Power + Members + EtcdData + Tokens + Versions {}
+pub trait NodeControl: Units + Power + Members + EtcdData + Tokens + Versions + Resets {}
 
-impl<T: Units + Power + Members + EtcdData + Tokens + Versions> NodeControl for T {}
+impl<T: Units + Power + Members + EtcdData + Tokens + Versions + Resets> NodeControl for T {}

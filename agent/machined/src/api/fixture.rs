@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use machine_node::journal::Journal;
 use machine_node::ledger::Ledger;
-use machine_node::shutdown::ShutdownState;
+use machine_node::orders::Orders;
 use machine_node::sources::fetch::Anybody;
 pub(crate) use machine_node::testing::cluster::*;
 use machine_pki::Issued;
@@ -44,7 +44,7 @@ pub(crate) struct Served {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) board: Arc<Board>,
     pub(crate) control: Arc<FakeNodeControl>,
-    pub(crate) shutdown: ShutdownState,
+    pub(crate) orders: Arc<Orders>,
     pub(crate) front: Arc<super::ServerTls>,
     pub(crate) directory: tempfile::TempDir,
     pub(crate) stop: CancellationToken,
@@ -61,13 +61,17 @@ pub(crate) async fn served_with(journal: std::path::PathBuf) -> Served {
     let (ledger, board) = (configured(directory.path()), Arc::new(Board::default()));
     let control = Arc::new(FakeNodeControl::default());
     let audit = Audit::new(&directory.path().join("audit.log"), Arc::clone(&board));
-    let shutdown = ShutdownState::default();
+    let orders = Orders::new(
+        directory.path(),
+        &directory.path().join("ledger"),
+        Arc::new(|_, _| {}),
+    );
     let parts = Parts {
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
         wake: Wake::default(),
         control: Arc::clone(&control) as Arc<dyn NodeControl>,
-        shutdown: shutdown.clone(),
+        orders: Arc::clone(&orders),
         audit,
         journal: Journal::with(journal),
     };
@@ -85,7 +89,7 @@ pub(crate) async fn served_with(journal: std::path::PathBuf) -> Served {
         ledger,
         board,
         control,
-        shutdown,
+        orders,
         front,
         directory,
         stop,

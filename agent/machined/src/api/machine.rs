@@ -3,6 +3,7 @@
 mod issue;
 mod member;
 mod power;
+mod reset;
 mod routes;
 mod shown;
 mod state;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use machine_plan::maintenance_lock::Purpose;
+use machine_plan::machine_order::MachineVerb;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_server::MachineService;
 use tokio::sync::Semaphore;
@@ -413,24 +414,52 @@ impl MachineService for Machine {
         request: Request<v1::UpgradeRequest>,
     ) -> RpcResult<v1::UpgradeResponse> {
         let peer = peer_of(&request)?;
-        self.start_other(&peer, request.into_inner()).await?;
-        Ok(Response::new(v1::UpgradeResponse {}))
+        let order = self.start_other(&peer, request.into_inner()).await?;
+        Ok(Response::new(v1::UpgradeResponse { order }))
     }
 
     async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::RebootResponse> {
-        let peer = peer_of(&request)?;
-        let order = power::Order::from(*request.get_ref());
-        self.go_down(Purpose::Reboot, &peer, order).await?;
-        Ok(Response::new(v1::RebootResponse {}))
+        let (peer, asked) = (peer_of(&request)?, request.get_ref());
+        let how = (asked.drain_seconds, asked.budget_seconds, asked.force);
+        let order = power::order(&peer, MachineVerb::Reboot, how)?;
+        let order = self.give(Record::new(&peer, "Reboot"), order).await?;
+        Ok(Response::new(v1::RebootResponse { order }))
     }
 
     async fn shutdown(
         &self,
         request: Request<v1::ShutdownRequest>,
     ) -> RpcResult<v1::ShutdownResponse> {
+        let (peer, asked) = (peer_of(&request)?, request.get_ref());
+        let how = (asked.drain_seconds, asked.budget_seconds, asked.force);
+        let order = power::order(&peer, MachineVerb::Shutdown, how)?;
+        let order = self.give(Record::new(&peer, "Shutdown"), order).await?;
+        Ok(Response::new(v1::ShutdownResponse { order }))
+    }
+
+    async fn reset(&self, request: Request<v1::ResetRequest>) -> RpcResult<v1::ResetResponse> {
         let peer = peer_of(&request)?;
-        let order = power::Order::from(*request.get_ref());
-        self.go_down(Purpose::Shutdown, &peer, order).await?;
-        Ok(Response::new(v1::ShutdownResponse {}))
+        self.order_reset(&peer, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn cancel_order(
+        &self,
+        request: Request<v1::CancelOrderRequest>,
+    ) -> RpcResult<v1::CancelOrderResponse> {
+        let (this, peer) = (self.clone(), peer_of(&request)?);
+        let order =
+            complete(async move { this.cancel(&peer, &request.get_ref().order).await }).await?;
+        Ok(Response::new(v1::CancelOrderResponse { order }))
+    }
+
+    async fn delete_node(
+        &self,
+        request: Request<v1::DeleteNodeRequest>,
+    ) -> RpcResult<v1::DeleteNodeResponse> {
+        let (this, peer) = (self.clone(), peer_of(&request)?);
+        complete(async move { this.drop_node(&peer, request.into_inner()).await }).await?;
+        Ok(Response::new(v1::DeleteNodeResponse {}))
     }
 }

@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use machine_node::journal::Journal;
 use machine_node::ledger::Ledger;
-use machine_node::shutdown::ShutdownState;
+use machine_node::orders::Orders;
 use machined_proto::v1;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -86,8 +86,8 @@ pub struct Parts {
     pub wake: Wake,
     /// Effects.
     pub control: Arc<dyn NodeControl>,
-    /// Told while the machine goes down.
-    pub shutdown: ShutdownState,
+    /// The order to go down.
+    pub orders: Arc<Orders>,
     /// Where mutating calls are written down.
     pub audit: Audit,
     /// Where logs come from.

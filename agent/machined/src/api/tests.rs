@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use machine_node::conditions::Kind;
 use machine_pki::{Authority, AuthorityKind};
+use machine_plan::machine_order::MachineVerb;
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
-use machine_plan::observed::Retire;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use tonic::Code;

@@ -1,14 +1,16 @@
-//! What a machine does on a medium without being told: it goes to its disk if it has one, and else it installs itself if
-//! the medium has its document.
+//! What a machine does on a medium without being told: it goes to its disk if it has one, which a medium made for that renews
+//! first; and else it installs itself if the medium has its document.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::medium::Medium;
 use machine_node::install::{Installer, Progress, choose, medium};
-use machine_node::{boot, disks, sources};
+use machine_node::{boot, disks, release, sources};
 use machine_plan::disks::{Disk, Holds};
+use machine_plan::renewal;
 
 use crate::api;
 use crate::status::Board;
@@ -60,8 +62,19 @@ async fn once(
         return Ok(Next::Look);
     }
     let disks = disks::list().await?;
+    if operators.renew
+        && let Some(disk) = renewal::due(&disks, release::running()).map_err(anyhow::Error::msg)?
+    {
+        installer.renew(Path::new(&disk.path)).await?;
+        return Ok(Next::Nothing);
+    }
     if let Some(disk) = disks.iter().find(|disk| disk.holds == Holds::Machine) {
         return go_to(installer, disk).await;
+    }
+    if let Some(disk) = disks.iter().find(|disk| disk.holds == Holds::Damaged) {
+        anyhow::bail!(
+            "{disk}\na medium of machinectl media --renew mends it and keeps its data; machinectl install with its serial overwrites it"
+        );
     }
     if seen.as_ref() != Some(&disks) {
         list(&disks, operators);

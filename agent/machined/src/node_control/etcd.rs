@@ -13,8 +13,10 @@ use machine_node::time::now_ms;
 use machine_node::{endpoint, facts, files};
 use machine_plan::desired::ETCD;
 use machine_plan::etcd_health::EtcdSeen;
-use machine_plan::maintenance_lock::{self, LockSeen, MaintenanceLock, Purpose, Stand, stand};
-use machine_plan::membership::{Member, MemberId, absence_refused};
+use machine_plan::maintenance_lock::{
+    self, LockSeen, MaintenanceLock, MustStay, Purpose, Stand, may_be_missed,
+};
+use machine_plan::membership::{Member, MemberId};
 use machine_plan::observed::Probe;
 use machine_plan::recovery::Survey;
 use tokio::time::Instant;
@@ -37,31 +39,6 @@ pub(super) const STABILITY_RETRY: Duration = Duration::from_millis(250);
 
 /// etcd's argument for what its database may grow to, in bytes.
 const QUOTA: &str = "quota-backend-bytes";
-
-/// Why this machine may not be away.
-enum MustStay {
-    /// etcd would lose its quorum, and who does not answer may in a moment, if there is such a one.
-    Needed { why: String, others_silent: bool },
-    /// Another has the turn.
-    Waits(String),
-    /// At the moment it cannot be told.
-    Unclear(String),
-}
-
-impl MustStay {
-    fn may_pass(&self) -> bool {
-        match self {
-            Self::Needed { others_silent, .. } => *others_silent,
-            Self::Waits(_) => false,
-            Self::Unclear(_) => true,
-        }
-    }
-
-    fn why(self) -> String {
-        let (Self::Needed { why, .. } | Self::Waits(why) | Self::Unclear(why)) = self;
-        why
-    }
-}
 
 impl NodeControl {
     /// Where this machine's member of etcd is, if it should have one: its address and peer URL.
@@ -321,32 +298,5 @@ impl NodeControl {
             bootstrapping: self.ledger.bootstrapping(),
             authority: authority.map(|facts| facts.spki_sha256),
         })
-    }
-}
-
-/// Where this machine stands, unless the others could not do without it or it is another's turn.
-fn may_be_missed<'a>(
-    own: MemberId,
-    members: &[Member],
-    maintenance_lock: &'a Probe<LockSeen>,
-) -> Result<Stand<'a>, MustStay> {
-    if let Some(why) = absence_refused(members, own) {
-        let others_silent = !members.iter().all(Member::answers);
-        return Err(MustStay::Needed { why, others_silent });
-    }
-    match stand(members, own, maintenance_lock) {
-        Stand::Held(maintenance_lock) => {
-            let why = format!(
-                "{}. {}",
-                maintenance_lock.held(),
-                maintenance_lock.next_step()
-            );
-            Err(MustStay::Waits(why))
-        }
-        Stand::Unknown(why) => {
-            let why = format!("cannot read the maintenance lock: {why}");
-            Err(MustStay::Unclear(why))
-        }
-        stand => Ok(stand),
     }
 }

@@ -69,14 +69,6 @@ async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> 
     }
 }
 
-/// Has what comes next after a restart changed.
-pub async fn tell_boot_loader(systemd: &Systemd, work: &str) -> Result<(), String> {
-    systemd
-        .start(&format!("machined-release@{work}.service"))
-        .await
-        .map_err(|e| e.to_string())
-}
-
 impl Versions for NodeControl {
     fn system(&self) -> System {
         System::look()
@@ -88,20 +80,5 @@ impl Versions for NodeControl {
 
     fn write_release(&self) -> BoxStream<'static, Result<machine_node::release::Progress, String>> {
         write(self.systemd.clone())
-    }
-
-    fn start_version(
-        &self,
-        order: machine_node::release::Order,
-    ) -> BoxFuture<'_, Result<(), String>> {
-        async move {
-            machine_node::release::order(&order).map_err(|e| format!("{e:#}"))?;
-            tell_boot_loader(&self.systemd, "start").await
-        }
-        .boxed()
-    }
-
-    fn start_this_version(&self) -> BoxFuture<'_, Result<(), String>> {
-        tell_boot_loader(&self.systemd, "stay").boxed()
     }
 }

@@ -75,9 +75,7 @@ impl Esp {
 
     /// The disk that it is on.
     pub fn disk(&self) -> anyhow::Result<PathBuf> {
-        let found =
-            disk_of(&self.0).and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
-        found.with_context(|| format!("find the disk of {}", self.0.display()))
+        disk(&self.0)
     }
 
     /// From now on what is written is on the disk when that is asked for: for large files.
@@ -91,7 +89,13 @@ impl Esp {
     }
 }
 
-/// The disk that a partition is on, in sysfs.
+/// The disk that a partition is on.
+pub fn disk(partition: &Path) -> anyhow::Result<PathBuf> {
+    let found = disk_of(partition).and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
+    found.with_context(|| format!("find the disk of {}", partition.display()))
+}
+
+/// The same in sysfs.
 fn disk_of(partition: &Path) -> Option<PathBuf> {
     let partition = partition.canonicalize().ok()?;
     let place = Path::new("/sys/class/block").join(partition.file_name()?);

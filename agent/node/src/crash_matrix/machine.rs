@@ -16,7 +16,7 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::disk::{self, Tree};
 use crate::ledger::{Entry, Ledger};
-use crate::shutdown::ShutdownState;
+use crate::orders::Orders;
 use crate::systemd::tests::bench::{Behaviour, Bench};
 use crate::testing::cluster;
 use crate::testing::kubernetes_version;
@@ -224,7 +224,11 @@ impl Agent {
                 bench.systemd.clone(),
                 Arc::clone(&ledger),
                 Arc::default(),
-                ShutdownState::default(),
+                Orders::new(
+                    Path::new(crate::NOTES),
+                    &Path::new(STATE).join("ledger"),
+                    Arc::new(|_, _| {}),
+                ),
             ),
             entry: ledger.current().unwrap(),
             ledger,

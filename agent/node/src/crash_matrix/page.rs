@@ -166,6 +166,24 @@ pub(super) const LEAVE: &Why = &Why {
     tests: DRAINS,
 };
 
+pub(super) const ORDER: &Why = &Why {
+    word: "the order",
+    text: "No step of an order is stored: the next run of the agent finds its record and takes all steps again. They are tried together, \
+           as the table of orders says.",
+    tests: &[],
+};
+
+const fn of_order(name: &'static str) -> Test {
+    test("agent/node/src/crash_matrix/orders.rs", name)
+}
+
+pub(super) const GOING_DOWN: &[Test] = &[
+    of_order("reboot"),
+    of_order("shutdown"),
+    of_order("upgrade_or_rollback"),
+    of_order("reset"),
+];
+
 pub(super) const DRAINS: &[Test] = &[
     test(
         "agent/plan/src/stages/node/tests.rs",
@@ -253,8 +271,50 @@ const TWICE: Test = test(
     "one_that_is_there_by_two_names_is_written_anew",
 );
 
-/// What persons order, and a start that proves itself: no look plans it.
-const ORDERS: [(&str, &str, &[Test]); 5] = [
+/// What persons order, and what the next start makes of it.
+const ORDERS: [(&str, &str, &[Test]); 11] = [
+    (
+        "reboot, shutdown",
+        "killed: it goes on; power cut: it is over, and the machine does not restart twice",
+        &[of_order("reboot"), of_order("shutdown")],
+    ),
+    (
+        "upgrade, rollback",
+        "the same; the boot loader is told last",
+        &[of_order("upgrade_or_rollback")],
+    ),
+    (
+        "reset",
+        "killed or power cut: once it was answered, it goes on",
+        &[of_order("reset")],
+    ),
+    (
+        "call an order off",
+        "it goes on whole or not at all; once that was answered, not at all",
+        GOING_DOWN,
+    ),
+    (
+        "wipe after a reset",
+        "the next start wipes all again, and nothing is mounted before",
+        &[
+            test(
+                "agent/node/src/reset/wipe/tests.rs",
+                "whenever_the_power_goes_the_next_start_wipes_all_before_anything_is_mounted",
+            ),
+            test(
+                "agent/node/src/release/write.rs",
+                "a_reset_leaves_one_entry_without_arguments_wherever_it_is_cut_short",
+            ),
+        ],
+    ),
+    (
+        "renew by a medium",
+        "the old system starts, or the new one, or the medium, which begins anew; the disk is never free",
+        &[test(
+            "agent/node/src/install/tests.rs",
+            "a_renewal_that_is_cut_short_begins_anew_and_touches_no_data",
+        )],
+    ),
     (
         "put a release beside the running system",
         "the running one starts, by an image that is whole",
@@ -308,7 +368,7 @@ fn page() -> String {
         }
         let _ = writeln!(out, " {} |", named(&row.tests));
     }
-    out.push_str("\n## Orders about what starts next\n\n| order | ended after any step | tests |\n|---|---|---|\n");
+    out.push_str("\n## Orders, and what starts next\n\n| order | ended after any step | tests |\n|---|---|---|\n");
     for (order, holds, tests) in ORDERS {
         let _ = writeln!(out, "| {order} | {holds} | {} |", named(tests));
     }

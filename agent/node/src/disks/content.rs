@@ -13,6 +13,9 @@ use super::{LIST, programs};
 /// What `wipefs` calls the tables that disks have here. Alone they say nothing of data.
 const TABLES: [&str; 3] = ["gpt", "dos", "PMBR"];
 
+/// What an install writes where the boot loader's file system will begin. Zeros there could be damage to a machine's disk.
+pub const UNFINISHED: &str = "machined: an unfinished install";
+
 /// How much is read of each end.
 const ENDS: u64 = 4096;
 
@@ -28,9 +31,12 @@ async fn look(device: &str, divided: bool) -> anyhow::Result<Option<String>> {
     let path = PathBuf::from(device);
     let read = tokio::task::spawn_blocking(move || read_ends(&path));
     // `wipefs` does not tell a disk that it cannot read from one that has nothing.
-    tokio::time::timeout(LIST, read)
+    let first = tokio::time::timeout(LIST, read)
         .await
         .context("it does not answer")???;
+    if first.starts_with(UNFINISHED.as_bytes()) {
+        return Ok(Some(UNFINISHED.to_owned()));
+    }
     let listed = programs::run("wipefs", &["--no-act", "--json", device], "", LIST).await?;
     let found = signatures(&listed)?;
     let data: Vec<&str> = found.iter().map(String::as_str).collect();
@@ -41,19 +47,20 @@ async fn look(device: &str, divided: bool) -> anyhow::Result<Option<String>> {
     if found.is_empty() || divided {
         return Ok(None);
     }
-    let table = programs::run("sfdisk", &["--json", device], "", LIST).await?;
-    let lost = super::partition::entries(&table)?.len();
+    let lost = super::table::read(Path::new(device)).await?.len();
     Ok((lost > 0).then(|| "a partition table that this machine cannot read".to_owned()))
 }
 
-fn read_ends(device: &Path) -> anyhow::Result<()> {
+/// What is at its beginning.
+fn read_ends(device: &Path) -> anyhow::Result<Vec<u8>> {
     let mut file = File::open(device)?;
     let length = file.seek(SeekFrom::End(0))?;
+    let mut read = Vec::new();
     for at in [0, length.saturating_sub(ENDS)] {
         file.seek(SeekFrom::Start(at))?;
-        std::io::copy(&mut file.by_ref().take(ENDS), &mut std::io::sink())?;
+        file.by_ref().take(ENDS).read_to_end(&mut read)?;
     }
-    Ok(())
+    Ok(read)
 }
 
 /// Each kind once: some are there many times.

@@ -4,9 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
-use serde::Deserialize;
-
+use super::table::entries;
 use super::{LIST, programs};
 
 /// How long a new partition may take to show.
@@ -49,29 +47,6 @@ async fn is_quiet(partition: &Path) -> bool {
         tokio::time::sleep(pause).await;
     }
     matches!((before, number()), (Ok(before), Ok(after)) if before == after)
-}
-
-/// A partition in `sfdisk`'s account of a table.
-#[derive(Deserialize)]
-pub(super) struct Entry {
-    node: PathBuf,
-    #[serde(default)]
-    name: String,
-}
-
-/// All of them.
-pub(super) fn entries(table: &str) -> anyhow::Result<Vec<Entry>> {
-    #[derive(Deserialize)]
-    struct Disk {
-        partitiontable: Table,
-    }
-    #[derive(Deserialize)]
-    struct Table {
-        #[serde(default)]
-        partitions: Vec<Entry>,
-    }
-    let disk: Disk = serde_json::from_str(table).context("read sfdisk's account")?;
-    Ok(disk.partitiontable.partitions)
 }
 
 /// Which device has that name there.

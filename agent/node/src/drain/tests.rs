@@ -53,28 +53,23 @@ fn only_an_earlier_runs_cordon_is_taken_back() {
     assert!(!cordoned_here(&BTreeMap::new()));
 }
 
-async fn told(
-    client: impl Future<Output = Result<KubeClient, String>>,
-    limit: Duration,
-) -> Vec<String> {
+async fn told(client: Result<KubeClient, String>, limit: Duration) -> Vec<String> {
     let told = Mutex::new(Vec::new());
     let tell = |message| told.lock().unwrap().push(message);
-    let patience = Patience {
-        pods: limit,
-        budgets: Duration::from_secs(600),
-    };
-    // No budget holds anything here, so nothing else is waited for.
-    drain(client, "cp1", patience, &tell).await.unwrap();
+    drain(client, "cp1", limit, &tell).await;
     told.into_inner().unwrap()
 }
 
 #[tokio::test]
 async fn an_api_that_is_away_or_silent_holds_nothing_up() {
-    let away = async { Err("/etc/kubernetes/admin.conf: not there".to_owned()) };
+    let away = Err("/etc/kubernetes/admin.conf: not there".to_owned());
     let said = told(away, Duration::from_secs(60)).await;
     assert_eq!(said, ["left out: /etc/kubernetes/admin.conf: not there"]);
-    let said = told(std::future::pending(), Duration::from_secs(1)).await;
-    assert!(said[0].contains("1 s are over"), "{said:?}");
+    // A request that is under way when the time is over.
+    let api = api(vec![], vec![vec![]]).await;
+    tokio::time::pause();
+    let said = told(Ok(api.client()), Duration::ZERO).await;
+    assert_eq!(said, ["left out: the API does not answer"]);
 }
 
 // An API server of a few answers. No pod is no answer.
@@ -123,14 +118,10 @@ async fn pods_are_evicted_until_none_is_left() {
         vec![vec![pod(json!({}))], vec![pod(json!({}))], vec![]],
     )
     .await;
-    let said = told(async { Ok(api.client()) }, Duration::from_secs(60)).await;
+    let said = told(Ok(api.client()), Duration::from_secs(60)).await;
     assert_eq!(
         said,
-        [
-            "1 pods have to leave: n/p",
-            "no pods left",
-            "done: the pods have left"
-        ]
+        ["1 pods have to leave: n/p", "done: the pods have left"]
     );
     let asked = api.asked();
     assert_eq!(asked[1], "PATCH /api/v1/nodes/cp1");
@@ -142,7 +133,7 @@ async fn pods_are_evicted_until_none_is_left() {
 async fn a_pod_that_stays_is_named_at_the_deadline() {
     let nodes = vec![node("cp1", json!({})), node("w1", json!({}))];
     let api = api(nodes, vec![vec![pod(json!({}))]]).await;
-    let said = told(async { Ok(api.client()) }, Duration::from_secs(2)).await;
+    let said = told(Ok(api.client()), Duration::from_secs(2)).await;
     assert_eq!(said.last().unwrap(), "its 2 s are over; still here: n/p");
 }
 
@@ -153,14 +144,13 @@ async fn why_a_pod_may_not_leave_is_said_once_also_where_it_has_nowhere_to_go() 
     let held = vec![pod(json!({"metadata": {"name": "held"}}))];
     let away = vec![Value::Null];
     let api = api(nodes, vec![held.clone(), away, held, vec![]]).await;
-    let said = told(async { Ok(api.client()) }, Duration::from_secs(60)).await;
+    let said = told(Ok(api.client()), Duration::from_secs(60)).await;
     assert_eq!(
         said,
         [
             "1 pods have to leave: n/held",
             "cannot evict n/held: it would violate the budget",
             "asks again: it is away",
-            "no pods left",
             "done: the pods have left"
         ]
     );
@@ -169,7 +159,7 @@ async fn why_a_pod_may_not_leave_is_said_once_also_where_it_has_nowhere_to_go() 
 #[tokio::test]
 async fn a_lone_node_is_not_cordoned() {
     let api = api(vec![node("cp1", json!({}))], vec![vec![]]).await;
-    let said = told(async { Ok(api.client()) }, Duration::from_secs(60)).await;
+    let said = told(Ok(api.client()), Duration::from_secs(60)).await;
     assert_eq!(said, ["left out: there is no other node to take the pods"]);
     assert_eq!(api.asked().len(), 1);
 }

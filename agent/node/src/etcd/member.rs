@@ -158,6 +158,7 @@ impl Node {
     fn leaving(&self) -> bool {
         let order = self.ledger.etcd_order();
         matches!(order, Ok(Some(order)) if !order.done && order.verb == EtcdVerb::Leave)
+            || self.orders.open().is_some_and(|order| order.verb.leaves())
     }
 
     /// Whether it is others that know the cluster, and this machine not yet.
@@ -188,6 +189,10 @@ impl Node {
         let joined = self.ledger.membership().ok().flatten();
         let mut at = joined.map_or_else(BTreeSet::new, |joined| remembered(&joined, own_url));
         let config = &entry.bundle.config;
+        // A founder remembers only itself as a member, and the API server that it would ask may be its own.
+        if self.leaving() && config.etcd_members().is_none() {
+            at.extend(self.ledger.control_planes());
+        }
         let known = match config.etcd_members() {
             Some(told) => Some(told.to_vec()),
             None => self.control_planes(config, own).await,
@@ -287,6 +292,7 @@ impl Node {
                     why,
                 })
             }
+            Action::LeaveEtcd { .. } if !self.leaving() => Err(NodeError::CalledOff),
             Action::LeaveEtcd { id, name } => {
                 // Best effort: the others elect somebody anyway.
                 let _ = self.etcd.forfeit((own, &peer_url), true).await;

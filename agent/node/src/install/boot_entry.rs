@@ -10,7 +10,7 @@ use anyhow::Context;
 use machine_plan::disks::Disk;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::firmware::VARIABLES;
+use crate::firmware::{SENT, VARIABLES};
 use crate::programs;
 
 /// Firmware may take its time to write.
@@ -18,9 +18,6 @@ const ASKED: Duration = Duration::from_secs(60);
 
 /// What the entry is called in the firmware's menu.
 const LABEL: &str = "machined";
-
-/// That a medium sent the machine to its disk, as [`noted`] has it: `efibootmgr` has no word for it.
-const SENT: &str = "MachinedSentToDisk-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
 
 /// Kept over restarts, for the operating system too.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];

@@ -13,21 +13,57 @@ pub struct Layout {
     pub tree: u64,
 }
 
-impl Layout {
-    /// Reads `start=1MiB, size=1024MiB, …, name="esp"` and its like.
-    pub fn read(table: &str) -> anyhow::Result<Self> {
-        let start = |name: &str| {
-            let named = format!("name=\"{name}");
-            let line = table.lines().find(|line| line.contains(&named));
-            let start = line.and_then(|line| line.strip_prefix("start=")?.split_once("MiB"));
-            let start = start.and_then(|(number, _)| number.parse::<u64>().ok());
-            let start = start.with_context(|| format!("the medium's table has no {name}"))?;
-            ensure!(
-                start < 1 << 20,
-                "the medium's table has {name} at {start} MiB"
-            );
-            Ok(start << 20)
+/// One line.
+#[derive(Debug, Clone)]
+pub struct Described {
+    start: u64,
+    /// In bytes.
+    pub size: u64,
+    /// Its type.
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// Empty where each disk has its own.
+    pub id: String,
+}
+
+impl Described {
+    /// The first whose name begins so, of `start=1MiB, size=1024MiB, …, name="esp"` and its like.
+    pub fn read(table: &str, name: &str) -> anyhow::Result<Self> {
+        let named = format!("name=\"{name}");
+        let line = table
+            .lines()
+            .find(|line| line.contains(&named))
+            .unwrap_or_default();
+        let field = |key: &str| {
+            let value = line.split(", ").find_map(|field| field.strip_prefix(key));
+            value.unwrap_or_default().trim_matches('"').to_owned()
         };
+        let bytes = |key: &str| {
+            let number = field(key)
+                .strip_suffix("MiB")
+                .and_then(|number| number.parse::<u64>().ok());
+            let number = number.with_context(|| format!("the medium's table has no {name}"))?;
+            ensure!(
+                number < 1 << 20,
+                "the medium's table has {name} with {key}{number} MiB"
+            );
+            Ok(number << 20)
+        };
+        Ok(Self {
+            start: bytes("start=")?,
+            size: bytes("size=")?,
+            kind: field("type="),
+            name: field("name="),
+            id: field("uuid="),
+        })
+    }
+}
+
+impl Layout {
+    /// Of a medium's table.
+    pub fn read(table: &str) -> anyhow::Result<Self> {
+        let start = |name: &str| Described::read(table, name).map(|line| line.start);
         Ok(Self {
             esp: start("esp\"")?,
             tree: start("usr-verity-")?,

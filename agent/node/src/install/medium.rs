@@ -31,7 +31,7 @@ pub fn operators(folder: &Path) -> anyhow::Result<Medium> {
         };
         let medium = Medium::read(&bytes)
             .map_err(|why| anyhow::anyhow!("what the operator wrote to the medium: {why}"))?;
-        if medium.enrolment.is_some() || !medium.machines.is_empty() {
+        if medium.enrolment.is_some() || !medium.machines.is_empty() || medium.renew {
             last = medium;
         }
     }

@@ -19,18 +19,36 @@ const AUDIT: &str = "/var/lib/machined/audit.log";
 /// quick that is. Blocks.
 pub fn keep(partition: &Path, accepted: Acceptance) -> anyhow::Result<Option<String>> {
     let member = accepted.bundle.config.has_etcd_member();
+    mounted(partition, MountFlags::empty(), |place| {
+        // Good to know, and no reason to go without an install.
+        let speed = member.then(|| sync_time::measure(place).ok()).flatten();
+        give(place, accepted).map(|()| speed)
+    })
+}
+
+/// Looks into a state partition. After a power cut its journal is played, as by any start. Blocks.
+pub fn read<T>(
+    partition: &Path,
+    look: impl FnOnce(&Path) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    mounted(partition, MountFlags::RDONLY, look)
+}
+
+fn mounted<T>(
+    partition: &Path,
+    flags: MountFlags,
+    work: impl FnOnce(&Path) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let place = Path::new(PLACE);
     std::fs::create_dir_all(place).with_context(|| format!("make {PLACE}"))?;
-    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    let flags = flags | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount(partition, place, c"ext4", flags, None)
         .with_context(|| format!("mount {}", partition.display()))?;
-    // Good to know, and no reason to go without an install.
-    let speed = member.then(|| sync_time::measure(place).ok()).flatten();
-    let kept = give(place, accepted);
+    let done = work(place);
     let unmounted = unmount(place, UnmountFlags::empty());
-    kept?;
+    let done = done?;
     unmounted.with_context(|| format!("unmount {}", partition.display()))?;
-    Ok(speed)
+    Ok(done)
 }
 
 /// The same below a folder.

@@ -11,6 +11,29 @@ fn accepted() -> Acceptance {
     Acceptance::new(text, bundle, "medium".to_owned())
 }
 
+#[test]
+fn a_medium_renews_only_where_it_takes_the_config_on_the_disk() {
+    let var = tempfile::tempdir().unwrap();
+    let takes =
+        |has: &str| renew::accepted(var.path(), has.parse().ok()).map_err(|why| why.to_string());
+    assert_eq!(takes("v1.35.0"), Ok(Vec::new()), "there is none");
+    state::give(var.path(), accepted()).unwrap();
+    let minor = accepted().bundle.config.configured_version().minor();
+    assert_eq!(takes(&format!("v1.{minor}.99")), Ok(Vec::new()));
+    assert!(takes("v1.30.0").unwrap_err().contains("does not fit"));
+    crate::durable::replace(
+        &var.path().join("lib/machined/ledger/0000000002.generation"),
+        b"of another day",
+        0o600,
+    )
+    .unwrap();
+    assert!(
+        takes(&format!("v1.{minor}.0"))
+            .unwrap_err()
+            .contains("cannot read its newest config")
+    );
+}
+
 /// On a disk that is a file, with the programs that the image has.
 mod real {
     use std::fs::File;
@@ -19,13 +42,14 @@ mod real {
 
     use super::*;
     use crate::disks::content::tests::former_pool;
+    use crate::testing::disk::{LoopDisk, run};
 
     const DISK: u64 = 12 << 30;
 
     const TABLE: &str = "label: gpt
 start=1MiB, size=64MiB, type=C12A7328-F81F-11D2-BA4B-00A0C93EC93B, name=\"esp\"
-start=65MiB, size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=\"usr-1\", attrs=\"GUID:60\"
-start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-verity-1\", attrs=\"GUID:60\"
+start=65MiB, size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=\"usr-1.0.0\", uuid=0A0A0A0A-0A0A-0A0A-0A0A-0A0A0A0A0A0A, attrs=\"GUID:60\"
+start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-verity-1.0.0\", uuid=0B0B0B0B-0B0B-0B0B-0B0B-0B0B0B0B0B0B, attrs=\"GUID:60\"
 ";
 
     /// When the power goes, and what the page says of it.
@@ -43,15 +67,6 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
         folder: tempfile::TempDir,
         source: Source,
         disk: PathBuf,
-    }
-
-    fn run(program: &str, arguments: &[&str]) -> String {
-        let output = Command::new(program).args(arguments).output().unwrap();
-        assert!(
-            output.status.success(),
-            "{program} {arguments:?}: {output:?}"
-        );
-        String::from_utf8(output.stdout).unwrap()
     }
 
     fn text(path: &Path) -> &str {
@@ -193,6 +208,17 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             bench.install(steps).await;
             let whole = steps == 0 || steps == CUTS.len() - 1;
             assert_eq!(bench.starts(), whole, "{when}");
+            // Zeros there, beside a state partition, are a machine's damaged disk.
+            let mut first = [0; disks::content::UNFINISHED.len()];
+            File::open(&bench.disk)
+                .unwrap()
+                .read_exact_at(&mut first, 1 << 20)
+                .unwrap();
+            assert_eq!(
+                first == disks::content::UNFINISHED.as_bytes(),
+                !whole,
+                "{when}"
+            );
             let then = match whole {
                 true => "–",
                 false => "the next start from the medium begins anew",
@@ -202,6 +228,87 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             bench.is_whole();
         }
         stands_in_the_manual("operations/install.md", "power cuts", &page);
+    }
+
+    /// As a machine from before there were releases has it, with smaller partitions.
+    const EARLIER: &str = "label: gpt
+start=1MiB, size=64MiB, type=C12A7328-F81F-11D2-BA4B-00A0C93EC93B, name=esp
+size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=usr-3fa9c2d1e0b7
+size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=usr-verity-3fa9c2d1e0b7
+size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=_empty
+size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=_empty
+size=8MiB, name=etcd
+size=8MiB, name=state
+";
+
+    #[tokio::test]
+    async fn a_renewal_that_is_cut_short_begins_anew_and_touches_no_data() {
+        use machine_plan::renewal::STEPS;
+        let bench = Bench::new();
+        let renew = async |disk: &LoopDisk, source: &Source, steps: usize| {
+            let renewal = renew::Renewal::new(source, disk.path()).await?;
+            for step in &STEPS[..steps] {
+                renewal.take(*step).await?;
+            }
+            anyhow::Ok(())
+        };
+        let torn = Source {
+            tree: PathBuf::from("/"),
+            ..bench.source.clone()
+        };
+        for (source, steps) in (1..STEPS.len())
+            .map(|steps| (&bench.source, steps))
+            .chain([(&torn, 2)])
+        {
+            let disk = LoopDisk::new(163 << 20, EARLIER);
+            let parts = disk.parts();
+            run("mkfs.vfat", &[&parts[0]]);
+            for part in [&parts[1], &parts[5], &parts[6]] {
+                run("mkfs.ext4", &["-q", part]);
+            }
+            let before = disk.bytes();
+            assert_eq!(
+                renew(&disk, source, steps).await.is_ok(),
+                source.tree != torn.tree
+            );
+            assert!(
+                disk.bytes()[1 << 20..][..write::HELD_BACK]
+                    .iter()
+                    .all(|byte| *byte == 0),
+                "it starts after step {steps}"
+            );
+            renew(&disk, &bench.source, STEPS.len()).await.unwrap();
+            let after = disk.bytes();
+            for (path, mib) in [
+                (&bench.source.esp, 1),
+                (&bench.source.usr, 105),
+                (&bench.source.tree, 137),
+            ] {
+                assert!(
+                    after[mib << 20..].starts_with(&std::fs::read(path).unwrap()),
+                    "{}",
+                    path.display()
+                );
+            }
+            for kept in [65 << 20..105 << 20, 145 << 20..161 << 20] {
+                assert!(before[kept.clone()] == after[kept], "after step {steps}");
+            }
+            let table = disks::table::read(disk.path()).await.unwrap();
+            let names: Vec<_> = table.iter().map(|entry| entry.name.as_str()).collect();
+            assert_eq!(
+                names,
+                [
+                    "esp",
+                    "_empty",
+                    "_empty",
+                    "usr-1.0.0",
+                    "usr-verity-1.0.0",
+                    "etcd",
+                    "state"
+                ]
+            );
+            assert!(table[3].uuid.starts_with("0A0A") && table[4].uuid.starts_with("0B0B"));
+        }
     }
 
     /// A new partition may end where the old one did, and udev would find both there.

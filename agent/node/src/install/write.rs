@@ -12,6 +12,7 @@ use rustix::fs::{Advice, fadvise, ioctl_blksszget};
 
 use super::fat;
 use super::layout::Layout;
+use crate::disks::content::UNFINISHED;
 use crate::programs;
 
 /// The beginning of the boot loader's file system: without it firmware knows none there.
@@ -43,11 +44,10 @@ pub struct Source {
 
 /// The partition table, on a disk that starts nothing any more.
 pub async fn partition(source: &Source, disk: &Path) -> anyhow::Result<Layout> {
-    let table = std::fs::read_to_string(&source.table)
-        .with_context(|| format!("read {}", source.table.display()))?;
+    let table = table(source)?;
     let layout = Layout::read(&table)?;
     // An earlier install began at the same place.
-    clear(disk, layout.esp)?;
+    clear(disk, layout.esp, UNFINISHED.as_bytes())?;
     let path = disk.display().to_string();
     let words = [
         "--quiet",
@@ -60,9 +60,17 @@ pub async fn partition(source: &Source, disk: &Path) -> anyhow::Result<Layout> {
     Ok(layout)
 }
 
-fn clear(disk: &Path, at: u64) -> anyhow::Result<()> {
-    let file = open(disk)?;
-    file.write_all_at(&[0; HELD_BACK], at)
+/// The medium's.
+pub fn table(source: &Source) -> anyhow::Result<String> {
+    std::fs::read_to_string(&source.table)
+        .with_context(|| format!("read {}", source.table.display()))
+}
+
+/// The disk starts nothing from now on, and has this mark in the place of that first block.
+pub fn clear(disk: &Path, at: u64, mark: &[u8]) -> anyhow::Result<()> {
+    let (file, mut block) = (open(disk)?, mark.to_vec());
+    block.resize(HELD_BACK, 0);
+    file.write_all_at(&block, at)
         .and_then(|()| file.sync_all())
         .with_context(|| format!("write to {}", disk.display()))
 }

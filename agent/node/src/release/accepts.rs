@@ -42,7 +42,7 @@ pub async fn ask(idle: &[Idle], manifest: &Manifest) -> anyhow::Result<()> {
     });
     let ledger = Ledger::open(Path::new("/var/lib/machined/ledger"), crate::boot::clock())?;
     let entry = ledger.current().context("there is no config")?;
-    let usr = &idle.first().context("the release has no /usr")?.node;
+    let usr = &idle.first().context("the release has no /usr")?.entry.node;
     std::fs::create_dir_all(PLACE).with_context(|| format!("make {PLACE}"))?;
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
     mount(usr, PLACE, c"erofs", flags, None).with_context(|| format!("mount {}", usr.display()))?;

@@ -5,65 +5,30 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_plan::release::Partition;
-use serde::Deserialize;
 
 use super::write::is_half;
+use crate::disks::table::{self, Entry};
 use crate::programs;
 
 const TABLE: Duration = Duration::from_secs(60);
 
 /// What a partition is called that has nothing to start.
-const EMPTY: &str = "_empty";
-
-#[derive(Deserialize)]
-struct Listed {
-    partitiontable: Table,
-}
-
-#[derive(Deserialize)]
-struct Table {
-    #[serde(default = "sector")]
-    sectorsize: u64,
-    partitions: Vec<Entry>,
-}
-
-fn sector() -> u64 {
-    512
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-struct Entry {
-    node: PathBuf,
-    size: u64,
-    #[serde(rename = "type")]
-    kind: String,
-    uuid: String,
-}
+pub const EMPTY: &str = "_empty";
 
 /// One that nothing runs from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Idle {
     disk: PathBuf,
-    /// Its device.
-    pub node: PathBuf,
-    number: String,
-    /// Its length in bytes.
-    pub bytes: u64,
+    /// Where it is.
+    pub entry: Entry,
 }
 
 /// The partition of this kind that the system with this root hash does not run from.
 pub async fn idle(disk: &Path, kind: &str, running: &str) -> anyhow::Result<Idle> {
-    let path = disk.display().to_string();
-    let table = programs::run("sfdisk", &["--json", &path], "", TABLE).await?;
-    choose(disk, &table, kind, running)
+    choose(disk, table::read(disk).await?, kind, running)
 }
 
-fn choose(disk: &Path, table: &str, kind: &str, running: &str) -> anyhow::Result<Idle> {
-    let listed: Listed = serde_json::from_str(table).context("read the disk's partitions")?;
-    let Table {
-        sectorsize,
-        partitions,
-    } = listed.partitiontable;
+fn choose(disk: &Path, partitions: Vec<Entry>, kind: &str, running: &str) -> anyhow::Result<Idle> {
     let runs = |entry: &Entry| is_half(running, &entry.uuid);
     let of_kind: Vec<_> = partitions
         .into_iter()
@@ -77,17 +42,25 @@ fn choose(disk: &Path, table: &str, kind: &str, running: &str) -> anyhow::Result
     let idle = of_kind.iter().find(|entry| !runs(entry));
     let idle =
         idle.with_context(|| format!("{} has no room for a second system", disk.display()))?;
-    let node = idle.node.to_string_lossy();
-    let number = node
-        .rsplit(|c: char| !c.is_ascii_digit())
-        .next()
-        .unwrap_or_default();
     Ok(Idle {
         disk: disk.to_owned(),
-        node: idle.node.clone(),
-        number: number.to_owned(),
-        bytes: idle.size.saturating_mul(sectorsize),
+        entry: idle.clone(),
     })
+}
+
+/// Leaves no system on a disk but the one with this root hash.
+pub async fn clear_all(disk: &Path, running: &str) -> anyhow::Result<()> {
+    for entry in table::read(disk).await? {
+        if entry.name.starts_with(super::USR) && !is_half(running, &entry.uuid) {
+            Idle {
+                disk: disk.to_owned(),
+                entry,
+            }
+            .clear()
+            .await?;
+        }
+    }
+    Ok(())
 }
 
 impl Idle {
@@ -103,15 +76,9 @@ impl Idle {
     }
 
     async fn call(&self, name: &str, id: &str) -> anyhow::Result<()> {
-        let disk = self.disk.display().to_string();
-        for (what, value) in [("--part-uuid", id), ("--part-label", name)] {
-            let words = ["--quiet", "--lock", what, &disk, &self.number, value];
-            programs::run("sfdisk", &words, "", TABLE)
-                .await
-                .with_context(|| format!("call partition {} of {disk} {name}", self.number))?;
-        }
+        self.entry.call(&self.disk, name, Some(id)).await?;
         // The agent knows versions by what udev knows, and is asked to start one the moment that this has ended.
-        let node = self.node.display().to_string();
+        let node = self.entry.node.display().to_string();
         programs::run("udevadm", &["trigger", "--settle", &node], "", TABLE)
             .await
             .with_context(|| format!("have udev read the name of {node}"))?;
@@ -125,19 +92,20 @@ mod tests {
 
     const USR: &str = "8484680c-9521-48c6-9c11-b0720656f69e";
 
-    fn table(first: &str, second: &str) -> String {
+    fn table(first: &str, second: &str) -> Vec<Entry> {
         let entry = |number: u8, kind: &str, id: &str| {
             format!(
                 r#"{{"node":"/dev/nvme0n1p{number}","start":1,"size":8,"type":"{kind}","uuid":"{id}","name":"x"}}"#
             )
         };
         let (usr, esp) = (USR.to_uppercase(), "C12A7328-F81F-11D2-BA4B-00A0C93EC93B");
-        format!(
+        table::entries(&format!(
             r#"{{"partitiontable":{{"label":"gpt","sectorsize":4096,"partitions":[{},{},{}]}}}}"#,
             entry(1, esp, "A"),
             entry(2, &usr, first),
             entry(4, &usr, second)
-        )
+        ))
+        .unwrap()
     }
 
     #[test]
@@ -147,14 +115,15 @@ mod tests {
         let other = "12345678-0000-0000-0000-000000000000";
         let disk = Path::new("/dev/nvme0n1");
         for (table, number) in [(table(own, other), "4"), (table(other, own), "2")] {
-            let idle = choose(disk, &table, USR, &running).unwrap();
-            assert_eq!((idle.number.as_str(), idle.bytes), (number, 8 * 4096));
+            let idle = choose(disk, table, USR, &running).unwrap();
+            let node = PathBuf::from(format!("/dev/nvme0n1p{number}"));
+            assert_eq!((idle.entry.node, idle.entry.size), (node, 8 * 4096));
         }
         for (table, why) in [
             (table(other, other), "does not run from"),
             (table(own, own), "no room"),
         ] {
-            let told = choose(disk, &table, USR, &running).unwrap_err().to_string();
+            let told = choose(disk, table, USR, &running).unwrap_err().to_string();
             assert!(told.contains(why), "{told}");
         }
     }

@@ -63,11 +63,11 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
     for (part, to) in manifest.partitions() {
         let place = slot::idle(&disk, &to.kind, usr).await?;
         ensure!(
-            part.bytes <= place.bytes,
+            part.bytes <= place.entry.size,
             "{} has {} bytes, and its partition {}",
             part.name,
             part.bytes,
-            place.bytes
+            place.entry.size
         );
         place.clear().await?;
         idle.push(place);
@@ -78,7 +78,7 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
         ..Done::default()
     };
     for ((part, _), place) in manifest.partitions().zip(&idle) {
-        copy(folder, part, &place.node, &mut done)?;
+        copy(folder, part, &place.entry.node, &mut done)?;
     }
     esp.write_at_leisure()?;
     for (part, path) in manifest.files() {
@@ -141,6 +141,21 @@ fn clear_starts(root: &Path, usr: &str) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Only this system is left to start, with no arguments but its own.
+pub(super) fn plain_start(root: &Path, usr: &str) -> anyhow::Result<()> {
+    let there = boot_loader::all(root)?;
+    let what = What {
+        image: esp::kernel_image(root, usr)?.path,
+        version: None,
+        arguments: None,
+    };
+    boot_loader::add(root, &Start::next(&there, what, Heard::default()).kept())?;
+    there
+        .iter()
+        .try_for_each(|start| boot_loader::remove(root, start))?;
+    clear_starts(root, usr)
 }
 
 fn forget(path: &Path) -> anyhow::Result<()> {
@@ -289,6 +304,46 @@ mod tests {
             1,
             "nothing half is left"
         );
+    }
+
+    #[test]
+    fn a_reset_leaves_one_entry_without_arguments_wherever_it_is_cut_short() {
+        use crate::durable::steps;
+        for count in 0.. {
+            let root = tempfile::tempdir().unwrap();
+            let root = root.path();
+            esp::tests::image(root, "usrhash=0 quiet");
+            let own = What {
+                image: "EFI/Linux/machined-1.efi".into(),
+                version: None,
+                arguments: None,
+            };
+            let with = What {
+                arguments: Some("usrhash=0 hugepages=4".into()),
+                ..own.clone()
+            };
+            boot_loader::add(root, &Start::next(&[], with, Heard::default())).unwrap();
+            steps::record(count);
+            let ended = plain_start(root, "0").is_ok();
+            steps::recorded();
+            assert_eq!(
+                starts::first(&boot_loader::all(root).unwrap())
+                    .unwrap()
+                    .what
+                    .image,
+                own.image
+            );
+            plain_start(root, "0").unwrap();
+            let left: Vec<_> = boot_loader::all(root)
+                .unwrap()
+                .into_iter()
+                .map(|start| (start.is_try(), start.what))
+                .collect();
+            assert_eq!(left, [(false, own)], "after step {count}");
+            if ended {
+                break;
+            }
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::Action;
 use crate::maintenance_lock::renews;
+use crate::observed::Retire;
 use crate::order::Source;
 use crate::serving::shown;
 
@@ -54,7 +55,12 @@ impl Action {
             Self::DisarmAlarm { id, alarm, .. } => format!("alarm {alarm} of {id}"),
             Self::RestoreEtcd { name, .. } => format!("etcd member {name}"),
             Self::PlaceEtcd { .. } | Self::SetEtcdAside { .. } => "etcd's data".to_owned(),
-            Self::FinishEtcdOrder { order } => order.clone(),
+            Self::FinishEtcdOrder { order }
+            | Self::ReleaseVirtualIp { order }
+            | Self::EvictPods { order, .. }
+            | Self::StopPods { order, .. }
+            | Self::GoDown { order }
+            | Self::CallOff { order, .. } => order.clone(),
             Self::FinishBootstrap => "bootstrap order".to_owned(),
         }
     }
@@ -154,6 +160,27 @@ impl fmt::Display for Action {
             }
             Self::SetEtcdAside { order } => write!(f, "set {object} aside ({order})"),
             Self::FinishEtcdOrder { .. } | Self::FinishBootstrap => write!(f, "finish {object}"),
+            Self::ReleaseVirtualIp { .. } => write!(f, "release the virtual IP ({object})"),
+            Self::EvictPods { left: None, .. } => write!(f, "drain ({object})"),
+            Self::EvictPods {
+                left: Some(left),
+                held,
+                ..
+            } => {
+                write!(
+                    f,
+                    "drain ({object}), {left} pod{} left",
+                    if *left == 1 { "" } else { "s" }
+                )?;
+                held.iter().try_for_each(|why| write!(f, "; {why}"))
+            }
+            Self::StopPods {
+                pods: Retire::ApiServer,
+                ..
+            } => write!(f, "stop the API server ({object})"),
+            Self::StopPods { .. } => write!(f, "stop controller manager and scheduler ({object})"),
+            Self::GoDown { .. } => write!(f, "go down ({object})"),
+            Self::CallOff { why, .. } => write!(f, "call {object} off: {why}"),
         }
     }
 }

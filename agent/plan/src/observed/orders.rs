@@ -1,17 +1,22 @@
 //! What a look sees of orders.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use super::Probe;
+use crate::machine_order::MachineOrder;
 use crate::order::EtcdOrder;
 
 /// What people have ordered, and how far it is.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct OrdersSeen {
-    /// Whether this run of the agent carries out an order to go down.
+    /// The open order to go down.
+    #[serde(rename = "machine_order")]
+    pub machine: Option<OpenOrder>,
+    /// Whether there is one, or one is being asked for.
     pub going_down: bool,
-    /// What of the control plane here is to end for it: pods have left, and nothing else of the machine
-    /// stops before.
+    /// What of the control plane here has ended for it.
     pub retire: Retire,
     /// The last order about etcd, carried out or not.
     #[serde(rename = "etcd_order")]
@@ -28,6 +33,52 @@ pub struct OrdersSeen {
     pub bootstrap_earlier: bool,
     /// Whether a bootstrap order was carried out once.
     pub bootstrap_done: bool,
+}
+
+impl OrdersSeen {
+    /// Whether the machine is to leave its cluster by a reset.
+    pub fn leaves(&self) -> bool {
+        self.machine
+            .as_ref()
+            .is_some_and(|open| open.order.verb.leaves())
+    }
+}
+
+/// An order, and what this run of the agent has seen of it. Another run repeats the steps, each of which may be done already.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct OpenOrder {
+    /// The record.
+    pub order: MachineOrder,
+    /// The last pass of evictions.
+    pub drain: Option<Drain>,
+    /// Since its last step.
+    pub idle: Duration,
+    /// Whether systemd has taken over: nothing calls it off any more.
+    pub committed: bool,
+}
+
+impl OpenOrder {
+    /// Whether pods have left, or their time is over.
+    pub fn drained(&self) -> bool {
+        self.drain.as_ref().is_some_and(|drain| {
+            let mut limit = u64::from(self.order.drain_seconds);
+            if !drain.held.is_empty() {
+                limit += u64::from(self.order.budget_seconds);
+            }
+            drain.left.is_empty() || drain.lasted.as_secs() >= limit
+        })
+    }
+}
+
+/// What a pass of evictions has found.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct Drain {
+    /// Since the first one began.
+    pub lasted: Duration,
+    /// Pods that have yet to leave.
+    pub left: Vec<String>,
+    /// What disruption budgets say of those that they hold.
+    pub held: Vec<String>,
 }
 
 /// How far a recovery's new data is.

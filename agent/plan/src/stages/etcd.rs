@@ -20,6 +20,8 @@ use crate::membership::{Member, Membership, addition_refused, removal_refused, r
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
+const RESET: &str = "this machine is being reset";
+
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let Some(manifest) = &look.desired.etcd.start else {
         return external_etcd(look);
@@ -47,7 +49,14 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         (Probe::Unreadable(why), _) => {
             Verdict::wait(format!("cannot tell whether etcd has data: {why}"))
         }
+        // The list may be the others' word then, and says nothing of this member's vote.
+        (Probe::Seen(()), None)
+            if observed.orders.leaves() && observed.etcd.members.seen().is_some() =>
+        {
+            Verdict::wait(RESET)
+        }
         (Probe::Seen(()), joined) => member(look, joined, manifest),
+        (Probe::Absent, _) if observed.orders.leaves() => Verdict::wait(RESET),
         (Probe::Absent, Some(joined)) => starting(look, joined, manifest),
         (Probe::Absent, None) if observed.orders.bootstrap_ordered => bootstrap(look, manifest),
         // An order to bootstrap may have been called off when etcd was about to begin.

@@ -34,9 +34,11 @@ pub(super) fn before(
             false => Ok(Vec::new()),
         };
     };
+    let open = observed.orders.machine.as_ref();
+    let for_that = open.is_some_and(|open| Some(open.order.id.as_str()) == order);
     let over = match stand(members, own.id, &observed.etcd.maintenance_lock) {
         Stand::NotNeeded => return Ok(Vec::new()),
-        _ if observed.orders.going_down => {
+        _ if observed.orders.going_down && !for_that => {
             return Err(Verdict::wait(format!("{waits}: this machine goes down")));
         }
         Stand::Held(maintenance_lock) => {
@@ -78,4 +80,4 @@ pub(super) fn own<'a>(look: &Look<'a>) -> Option<(&'a [Member], &'a Member)> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -20,6 +20,7 @@ mod lock_release;
 mod look;
 mod maintenance_lock;
 mod node;
+mod order;
 mod pods;
 mod routes;
 mod serving;
@@ -44,7 +45,7 @@ type Rule = fn(&Look<'_>) -> Verdict;
 // Manifests are written before kubelet starts, so that its first look finds
 // them; whether the pods then run is the `api` stage's business. A stage is held
 // only where acting without its need would be wrong or useless.
-const TABLE: [(Stage, &[Stage], Rule); 20] = [
+const TABLE: [(Stage, &[Stage], Rule); 21] = [
     (Stage::Host, &[], host::plan),
     // After the host: its rules name the subnets of the node's address.
     (Stage::Firewall, &[Stage::Host], firewall::plan),
@@ -87,6 +88,8 @@ const TABLE: [(Stage, &[Stage], Rule); 20] = [
     // It needs an etcd that answers, and sees for itself whether one does.
     (Stage::Backup, &[], backup::plan),
     (Stage::Space, &[], space::plan),
+    // A machine on which nothing works has to restart all the same.
+    (Stage::Order, &[], order::plan),
 ];
 
 /// One verdict per stage. Pure and total: the same look gives the same plan.

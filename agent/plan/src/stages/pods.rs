@@ -1,21 +1,23 @@
 //! Static pods. A manifest is written when it should be there and never taken
-//! away because something does not answer. Before the machine goes down it is.
+//! away because something does not answer. Before the machine goes down the stage `order` does that.
 
 use super::look::{Look, writes};
 use super::{bootstrap_subnets, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::Purpose;
-use crate::observed::{Probe, Retire};
+use crate::observed::{OpenOrder, Probe};
 use crate::render::{MANIFESTS, anew};
 use crate::verdict::Verdict;
+
+pub(super) const GOES_DOWN: &str = "this machine goes down";
 
 /// A changed manifest restarts the API server, which the others then have to do without: in this
 /// machine's turn. One that certainly is not there cannot be taken from anybody.
 pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
-    if observed.orders.retire == Retire::ApiServer {
-        return retires(look, &look.desired.api_server);
+    if ends(look) {
+        return Verdict::wait(GOES_DOWN);
     }
     let writes = writes(observed, &look.desired.api_server);
     let there = look.desired.api_server.iter().any(|file| {
@@ -33,8 +35,8 @@ pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
 }
 
 pub(super) fn controllers(look: &Look<'_>) -> Verdict {
-    if look.observed.orders.retire != Retire::Nothing {
-        return retires(look, &look.desired.controllers);
+    if ends(look) {
+        return Verdict::wait(GOES_DOWN);
     }
     let manifests = look.desired.controllers.iter();
     let manifests = manifests.filter_map(|manifest| with_its_certificate(look, manifest));
@@ -55,13 +57,10 @@ fn with_its_certificate(look: &Look<'_>, manifest: &RenderedFile) -> Option<Rend
     Some(anew(manifest, &seen.facts.serial))
 }
 
-/// systemd would end all containers at the same moment: an API server that is to serve on until the load
-/// balancers have seen that it goes would do so without its etcd.
-fn retires<'a>(look: &Look<'_>, files: impl IntoIterator<Item = &'a RenderedFile>) -> Verdict {
-    match removals(look, files) {
-        none if none.is_empty() => Verdict::wait("this machine goes down"),
-        removals => Verdict::act(removals),
-    }
+/// Whether the stage `order` takes them away in this look, or has done so.
+fn ends(look: &Look<'_>) -> bool {
+    let open = look.observed.orders.machine.as_ref();
+    open.is_some_and(OpenOrder::drained)
 }
 
 /// What takes those away that may be there.

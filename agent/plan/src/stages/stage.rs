@@ -47,6 +47,8 @@ pub enum Stage {
     Backup,
     /// Room in etcd's database.
     Space,
+    /// The open reboot, shutdown, upgrade or reset.
+    Order,
 }
 
 impl Stage {
@@ -73,6 +75,7 @@ impl Stage {
             Self::MaintenanceLock => "turn",
             Self::Backup => "backup",
             Self::Space => "space",
+            Self::Order => "order",
         }
     }
 }

@@ -11,7 +11,7 @@ use super::*;
 use crate::action::Action;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
-use crate::observed::{FileSeen, LeafSeen, NodeSeen, PeerSeen, Probe, Retire, UnitSeen};
+use crate::observed::{Drain, FileSeen, LeafSeen, NodeSeen, OpenOrder, PeerSeen, Probe, UnitSeen};
 
 pub(super) const DOCUMENT: &str =
     include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
@@ -90,7 +90,21 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
                 .leaves
                 .insert(leaf.name.to_owned(), Probe::Seen(seen));
         }
-        Action::ReloadManager => {}
+        Action::ReloadManager | Action::ReleaseVirtualIp { .. } => {}
+        Action::EvictPods { .. } => {
+            observed.orders.machine.as_mut().unwrap().drain = Some(Drain::default())
+        }
+        Action::StopPods {
+            pods, manifests, ..
+        } => {
+            observed
+                .host
+                .files
+                .retain(|path, _| !manifests.contains(path));
+            observed.orders.retire = *pods;
+        }
+        Action::GoDown { .. } => observed.orders.machine.as_mut().unwrap().committed = true,
+        Action::CallOff { .. } => observed.orders.machine = None,
         Action::RestartUnit { unit, inputs }
         | Action::ReloadUnit { unit, inputs }
         | Action::StartUnit { unit, inputs } => {
@@ -364,18 +378,15 @@ fn who_goes_down_ends_its_controllers_and_then_its_api_server_and_never_etcd() {
     };
     let all = there(&observed);
     assert_eq!(all.len(), 4);
-    observed.orders.retire = Retire::Controllers;
-    settle(&desired, &mut observed, 0);
-    assert_eq!(there(&observed), ["etcd", "kube-apiserver"]);
-    observed.orders.retire = Retire::ApiServer;
+    observed.orders.machine = Some(OpenOrder::default());
     settle(&desired, &mut observed, 0);
     assert_eq!(there(&observed), ["etcd"]);
     // Once more, and where one step was left out.
     settle(&desired, &mut observed, 0);
     assert_eq!(there(&observed), ["etcd"]);
     observed.kube.api_server = Probe::Absent;
-    // It stays after all, or its agent was killed.
-    observed.orders.retire = Retire::Nothing;
+    // It stays after all.
+    observed.orders.machine = None;
     assert!(settle(&desired, &mut observed, 0).settled());
     assert_eq!(there(&observed), all);
 }

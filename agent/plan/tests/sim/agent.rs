@@ -46,6 +46,7 @@ impl World {
         let judge = |stage| verdict(stage, &wish.desired, &observed, machine.now);
         let mut actions = Vec::new();
         machine.next_step = None;
+        let order = judge(Stage::Order);
         let etcd = judge(Stage::Etcd).expect("a stage");
         // The end of its turn waits for no other stage.
         let maintenance_lock = match etcd {
@@ -83,6 +84,9 @@ impl World {
         if let Some(Verdict::Act { actions: more }) = maintenance_lock {
             actions.extend(more);
         }
+        if let Some(Verdict::Act { actions: first }) = order {
+            actions.splice(..0, first);
+        }
         machine.seen = Some(Seen {
             actions,
             whole,
@@ -95,9 +99,8 @@ impl World {
     pub(crate) fn maintenance_lock(&mut self, at: usize, blind: bool, killed: Option<(u8, Death)>) {
         self.look(at, blind);
         self.carry_out(at, true, killed);
-        // An order to go down goes with the agent that carries it out.
         if killed.is_some() {
-            self.machines[at].stays();
+            self.machines[at].orders.killed();
         }
     }
 
@@ -106,7 +109,7 @@ impl World {
         let Some(seen) = self.machines[at].seen.take() else {
             return;
         };
-        let actions = &seen.actions;
+        let (actions, boot) = (&seen.actions, self.machines[at].boot);
         for (index, action) in actions.iter().enumerate() {
             self.told(|| format!("    m{at}: {action}"));
             // What it saw is what is only until its own first effect, but for its turn.
@@ -115,8 +118,11 @@ impl World {
             let guarded = actions[..index].iter().any(maintenance_lock);
             self.judge(at, action, fresh);
             self.judge_lock(at, action, &seen, fresh || guarded);
+            if let Action::GoDown { .. } = action {
+                self.judge_going_down(at, &seen, (fresh, fresh || guarded));
+            }
             match killed.filter(|(when, _)| usize::from(*when) == index) {
-                None if self.act(at, action, true) => {}
+                None if self.act(at, action, true) && self.machines[at].boot == boot => {}
                 None | Some((_, Death::Before)) => return,
                 Some((_, Death::After)) => {
                     self.act(at, action, false);
@@ -178,11 +184,11 @@ impl World {
             None => machine.data.is_some(),
             Some(joined) => machine.data.is_some() && joined.voter,
         };
-        let leaving = machine.ordered() == Some(&EtcdVerb::Leave);
+        let leaving = machine.ordered() == Some(&EtcdVerb::Leave) || machine.orders.leaves();
         if own && self.answers(at) {
             return Probe::Seen(self.listed(at));
         }
-        let told = !self.known(at).is_empty() || self.has_list(at);
+        let told = !self.known(at).is_empty() || self.has_list(at) || leaving;
         if !own && !told && !self.endpoint(at) {
             return Probe::Absent;
         }
@@ -223,7 +229,11 @@ impl World {
         let asked = |(index, other): (usize, &Machine)| {
             let may = index != at && self.reach(at, index) && self.answers(index);
             let there = may && other.has(&other.listens);
-            there && (endpoint || self.has_list(at) || known.contains(&&other.listens))
+            there
+                && (endpoint
+                    || self.has_list(at)
+                    || self.machines[at].orders.leaves()
+                    || known.contains(&&other.listens))
         };
         let heard = self.machines.iter().enumerate().any(asked);
         heard.then(|| self.listed(at))
@@ -271,8 +281,9 @@ impl World {
             .map_or(Probe::Absent, Probe::Seen);
         observed.etcd.members = members;
         observed.etcd.maintenance_lock = maintenance_lock;
-        observed.orders.going_down = machine.going.is_some();
-        observed.orders.retire = machine.retire;
+        observed.orders.going_down = machine.orders.open.is_some();
+        observed.orders.machine.clone_from(&machine.orders.open);
+        observed.orders.retire = machine.orders.retire;
         observed.orders.bootstrap_ordered = machine.order == Order::Ordered;
         observed.orders.bootstrap_done = machine.order == Order::Done;
         observed.kube.api_server = match machine.api {
@@ -398,6 +409,11 @@ impl World {
                 }
                 true
             }
+            Action::ReleaseVirtualIp { order }
+            | Action::EvictPods { order, .. }
+            | Action::StopPods { order, .. }
+            | Action::GoDown { order }
+            | Action::CallOff { order, .. } => self.step_down(at, order, action, minds),
             other => panic!("no business of etcd: {other}"),
         }
     }

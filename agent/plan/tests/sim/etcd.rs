@@ -214,10 +214,13 @@ impl World {
     /// kubelet starts what has a manifest; etcd begins, goes on, or catches up.
     pub(crate) fn tick(&mut self, at: usize) {
         self.machines[at].now += TICK;
-        self.goes_down(at);
+        self.renews(at);
         let machine = &mut self.machines[at];
         if !machine.power {
             return;
+        }
+        if let Some(open) = &mut machine.orders.open {
+            open.idle += std::time::Duration::from_secs(TICK.unsigned_abs());
         }
         if machine.api_manifest.is_some() {
             let start = machine.start();

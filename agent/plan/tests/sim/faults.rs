@@ -18,8 +18,9 @@ pub(crate) enum Lost {
 impl World {
     pub(crate) fn power(&mut self, at: usize) {
         let machine = &mut self.machines[at];
-        machine.power = !machine.power;
+        machine.power = !machine.power && machine.orders.renewing.is_none();
         machine.stop();
+        self.starts(at);
     }
 
     pub(crate) fn side(&mut self, at: usize, mark: u8) {
@@ -83,6 +84,7 @@ impl World {
         let running = machine.manifest.as_ref().is_some_and(|m| alone(&m.told)) && !began_now;
         if what != Lost::Etcd || !running || matches!(machine.etcd, Process::Starting(_)) {
             machine.stop();
+            machine.orders.prepared = None;
         }
         machine.asked = None;
         machine.seen = None;
@@ -93,6 +95,7 @@ impl World {
             machine.membership = None;
             machine.order = Order::None;
             machine.etcd_order = None;
+            machine.orders.open = None;
         }
         true
     }
@@ -158,12 +161,12 @@ impl World {
         }
     }
 
-    /// All faults end; what was on its way arrives, what was ordered is done, and all are turned on.
+    /// All faults end; what was on its way arrives, renewals end, and all are turned on.
     pub(crate) fn heal(&mut self) {
         self.unite();
         for at in 0..self.machines.len() {
-            while self.machines[at].going.is_some() {
-                self.goes_down(at);
+            while self.machines[at].orders.renewing.is_some() {
+                self.renews(at);
             }
             self.machines[at].power = true;
             self.machines[at].slow = false;

@@ -85,7 +85,13 @@ impl World {
         let begins = |m: &crate::machine::Manifest| machine.has(&m.at);
         let found = match machine.etcd {
             Process::Up(_) => self.found(at),
-            _ => machine.manifest.as_ref().is_some_and(begins),
+            // Nor does one that is down wait for another's lock, which may be waiting for it.
+            _ => {
+                let lock = self.cluster.maintenance_lock.as_ref();
+                let anothers =
+                    lock.is_some_and(|seen| Some(seen.maintenance_lock.member) != machine.data);
+                !anothers && machine.manifest.as_ref().is_some_and(begins)
+            }
         };
         let takes_away = match action {
             Action::WriteFile { file } if file.path == wish.path => runs && found && !unit,
@@ -197,6 +203,11 @@ impl World {
             if self.well(at) {
                 self.machines[at].away = false;
             }
+            if self.machines[at].orders.is_stray() {
+                self.broken("a start is prepared that nobody has ordered", || {
+                    format!("m{at}")
+                });
+            }
             let Some(id) = self.machines[at].data else {
                 continue;
             };
@@ -238,6 +249,9 @@ impl World {
         machine: &Machine,
         wish: &crate::machine::Wish,
     ) -> Option<&'static str> {
+        if machine.orders.open.is_some() || !machine.power {
+            return Some("has an order to go down, or is down");
+        }
         let Some(id) = machine.data else {
             return Some("has no data");
         };

@@ -9,11 +9,13 @@ use machine_plan::action::Action;
 use machine_plan::desired::{Desired, objects_digest};
 use machine_plan::facts::HostFacts;
 use machine_plan::files::RenderedFile;
-use machine_plan::maintenance_lock::{LockSeen, Purpose};
+use machine_plan::maintenance_lock::LockSeen;
 use machine_plan::membership::{Member, MemberId, Membership};
-use machine_plan::observed::{FileSeen, Probe, Retire};
+use machine_plan::observed::{FileSeen, Probe};
 use machine_plan::order::{EtcdOrder, EtcdVerb};
 use machine_plan::render::{EtcdWish, etcd_file};
+
+use crate::orders::Orders;
 
 const DOCUMENT: &str =
     include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
@@ -132,9 +134,7 @@ pub(crate) struct Machine {
     pub(crate) underway: Option<Action>,
     /// What its status says is next.
     pub(crate) next_step: Option<String>,
-    /// How it is about to go down, by order.
-    pub(crate) going: Option<Purpose>,
-    pub(crate) retire: Retire,
+    pub(crate) orders: Orders,
     // The world's.
     /// Away by our own act, and not well since.
     pub(crate) away: bool,
@@ -144,7 +144,7 @@ pub(crate) struct Machine {
     pub(crate) slow: bool,
     pub(crate) now: i64,
     /// Orders about its member, so far.
-    pub(crate) orders: u8,
+    pub(crate) etcd_orders: u8,
     /// Others that have been in its place, and addresses that it has had.
     pub(crate) replaced: u8,
     pub(crate) moves: u8,
@@ -177,14 +177,13 @@ impl Machine {
             seen: None,
             underway: None,
             next_step: None,
-            going: None,
-            retire: Retire::Nothing,
+            orders: Orders::default(),
             away: false,
             power: true,
             side: 0,
             slow: false,
             now: 1_800_000_000,
-            orders: 0,
+            etcd_orders: 0,
             replaced: 0,
             moves: 0,
             wish: None,
@@ -204,13 +203,7 @@ impl Machine {
         self.asked = None;
         self.seen = None;
         self.next_step = None;
-        self.stays();
-    }
-
-    /// An order to go down is no more.
-    pub(crate) fn stays(&mut self) {
-        self.going = None;
-        self.retire = Retire::Nothing;
+        self.orders.power_goes();
     }
 
     /// What it should be by now.
@@ -242,7 +235,7 @@ impl Machine {
 
     /// Whether this member's data is here, and stays.
     pub(crate) fn holds(&self, id: MemberId) -> bool {
-        self.data == Some(id) && self.ordered().is_none()
+        self.data == Some(id) && self.ordered().is_none() && !self.orders.leaves()
     }
 
     /// How many ticks a start takes.

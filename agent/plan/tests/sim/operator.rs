@@ -1,16 +1,14 @@
 //! Who gives orders: by the machine API's rules, and by what status says is next.
 
 use machine_plan::action::Action;
-use machine_plan::maintenance_lock::{self, MaintenanceLock, Purpose, Stand, stand};
-use machine_plan::membership::{
-    Member, MemberId, absence_refused, discard_refused, removal_refused,
-};
-use machine_plan::observed::{Probe, Retire};
+use machine_plan::maintenance_lock::{self, MaintenanceLock, Purpose, Stand, may_be_missed};
+use machine_plan::membership::{Member, MemberId, discard_refused, removal_refused};
+use machine_plan::observed::Probe;
 use machine_plan::order::{EtcdOrder, EtcdVerb};
 
 use crate::faults::Lost;
 use crate::machine::{Machine, Order, Process, hostname, url};
-use crate::schedule::MOST;
+use crate::schedule::{MOST, Verb};
 use crate::world::World;
 
 impl World {
@@ -47,7 +45,10 @@ impl World {
             .map(|seen| &seen.maintenance_lock);
         let leaves = maintenance_lock::removal_refused(&members, id, maintenance_lock).is_some();
         // By force where nobody has such an order any more: it was lost with its ledger.
-        let ordered = self.machines.iter().any(|m| m.ordered().is_some());
+        let ordered = self
+            .machines
+            .iter()
+            .any(|m| m.ordered().is_some() || m.orders.leaves());
         let leaves = leaves && ordered;
         // Nor while a voter has not heard of its vote: it asks the others, who may then be gone.
         let unheard = |m: &Machine| {
@@ -77,7 +78,7 @@ impl World {
     }
 
     // A voter that runs on without its directory answers until it ends: who knows does not count on it.
-    fn without_ghosts(&self, members: &[Member]) -> Vec<Member> {
+    pub(crate) fn without_ghosts(&self, members: &[Member]) -> Vec<Member> {
         let has = |id| self.machines.iter().any(|m| m.data == Some(id));
         let seen = |member: &Member| match has(member.id) {
             true => member.clone(),
@@ -107,7 +108,10 @@ impl World {
         };
         let is = |id: MemberId, at: &String| Some(id) == joined || *at == url;
         let own = members.iter().find(|m| is(m.id, &m.peer_urls[0]));
-        let open = self.machines.iter().any(|m| m.ordered().is_some());
+        let open = self
+            .machines
+            .iter()
+            .any(|m| m.ordered().is_some() || m.orders.leaves());
         let discards = Some(&EtcdVerb::Discard);
         let discards = self.machines.iter().any(|m| m.ordered() == discards);
         let refused = match own {
@@ -136,10 +140,10 @@ impl World {
             false => EtcdVerb::Leave,
         };
         let machine = &mut self.machines[at];
-        machine.orders += 1;
+        machine.etcd_orders += 1;
         machine.etcd_order = Some(EtcdOrder {
             version: EtcdOrder::VERSION,
-            id: format!("{}-{}", verb.word(), machine.orders),
+            id: format!("{}-{}", verb.word(), machine.etcd_orders),
             by: String::new(),
             ordered_ms: 0,
             verb,
@@ -162,15 +166,8 @@ impl World {
         machine.data = None;
     }
 
-    /// With the guard of the machine API. Then pods leave.
-    pub(crate) fn go_down(&mut self, at: usize, how: Purpose) {
-        if self.machines[at].power && self.may_go_down(at, how) {
-            self.machines[at].going = Some(how);
-        }
-    }
-
     // Who does not answer is missed already.
-    fn may_go_down(&mut self, at: usize, how: Purpose) -> bool {
+    pub(crate) fn may_go_down(&mut self, at: usize, how: Purpose) -> bool {
         let Process::Up(id) = self.machines[at].etcd else {
             return true;
         };
@@ -178,14 +175,11 @@ impl World {
             return true;
         }
         let (members, seen) = (self.listed(at), self.cluster.lock_holder());
-        if absence_refused(&members, id).is_some() {
-            return false;
-        }
-        let over = match stand(&members, id, &seen) {
-            Stand::NotNeeded => return true,
-            Stand::Held(_) | Stand::Unknown(_) => return false,
-            Stand::Ours(seen) => Some(seen),
-            Stand::Free(left) => left,
+        let over = match may_be_missed(id, &members, &seen) {
+            Ok(Stand::NotNeeded) => return true,
+            Ok(Stand::Ours(seen)) => Some(seen),
+            Ok(Stand::Free(left)) => left,
+            _ => return false,
         };
         let machine = &self.machines[at];
         let maintenance_lock = MaintenanceLock {
@@ -199,41 +193,6 @@ impl World {
         };
         self.told(|| format!("    m{at} holds the maintenance lock {how}"));
         self.cluster.acquire_lock(&maintenance_lock, over)
-    }
-
-    /// What was ordered is done, unless it may not be any more: the API server ends some time before.
-    pub(crate) fn goes_down(&mut self, at: usize) {
-        let Some(how) = self.machines[at].going else {
-            return;
-        };
-        if !self.may_go_down(at, how) {
-            self.machines[at].stays();
-            self.told(|| format!("    m{at} stays"));
-            return;
-        }
-        if self.machines[at].retire == Retire::Nothing {
-            self.machines[at].retire = Retire::ApiServer;
-            return;
-        }
-        self.machines[at].stays();
-        let member = match self.machines[at].etcd {
-            Process::Up(id) if self.answers(at) => Some(id),
-            _ => None,
-        };
-        let quorate = self.quorate(at);
-        let alone =
-            member.is_none_or(|id| self.cluster.voters().count() == 1 || !self.cluster.votes(id));
-        if let Some(id) = member {
-            self.goes_away(at, id, true, "goes down");
-        }
-        self.machines[at].stop();
-        self.machines[at].power = how != Purpose::Shutdown;
-        let mut others = (0..self.machines.len()).filter(|other| self.reach(at, *other));
-        if quorate && !alone && !others.any(|other| self.quorate(other)) {
-            self.broken("quorum lost by our own act", || {
-                format!("m{at} goes down by order")
-            });
-        }
     }
 
     /// Another document is in force.
@@ -287,7 +246,7 @@ impl World {
             None if next.contains("machinectl etcd leave --discard") => self.leave(at, true),
             None if next.contains("machinectl etcd join") => self.machines[at].etcd_order = None,
             None if next.contains("another hostname") => self.rename(at),
-            None if next.contains("reboot") => self.go_down(at, Purpose::Reboot),
+            None if next.contains("reboot") => self.order(at, Verb::Reboot),
             None => {}
         }
     }

@@ -16,6 +16,19 @@ pub(crate) enum Death {
     Underway,
 }
 
+/// For what a machine goes down.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Verb {
+    Reboot,
+    ForcedReboot,
+    Shutdown,
+    Upgrade,
+    Rollback,
+    ResetState,
+    Reset,
+    ForcedReset,
+}
+
 /// One thing that happens to one machine.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Event {
@@ -65,10 +78,12 @@ pub(crate) enum Event {
     Bootstrap,
     /// Somebody asks it to take out the member at this place of the list; by force also one that answers.
     Remove(u8, bool),
-    /// Somebody orders a reboot, with the guard. It is done at its next tick.
-    Reboot,
-    /// The same of a shutdown.
-    Shutdown,
+    /// Somebody orders it to go down, with the guards.
+    Order(Verb),
+    /// Somebody calls that off.
+    Cancel,
+    /// Somebody starts it from a medium that renews.
+    Renew,
     /// Somebody orders it to leave etcd.
     Leave,
     /// Somebody orders its member's data to be set aside.
@@ -85,11 +100,11 @@ use Event::*;
 
 type Draw = fn(&mut Random) -> Event;
 
-const DRAWS: [(u16, Draw); 30] = [
+const DRAWS: [(u16, Draw); 35] = [
     (24, |_| MaintenanceLock),
     (24, |_| Tick),
     (10, |_| Round),
-    (8, |r| Killed(r.below(2), r.death())),
+    (8, |r| Killed(r.below(3), r.death())),
     (5, |_| Ask),
     (6, |_| Look),
     (6, |_| Late),
@@ -114,8 +129,17 @@ const DRAWS: [(u16, Draw); 30] = [
     (1, |r| Twin(r.below(MOST))),
     (2, |_| Bootstrap),
     (2, |r| Remove(r.below(MOST), r.below(2) == 0)),
-    (2, |_| Reboot),
-    (1, |_| Shutdown),
+    (2, |_| Order(Verb::Reboot)),
+    (1, |_| Order(Verb::Shutdown)),
+    (2, |r| {
+        Order([Verb::Upgrade, Verb::Rollback][usize::from(r.below(2))])
+    }),
+    (2, |_| Order(Verb::Reset)),
+    (1, |r| {
+        Order([Verb::ResetState, Verb::ForcedReset, Verb::ForcedReboot][usize::from(r.below(3))])
+    }),
+    (1, |_| Cancel),
+    (1, |_| Renew),
     (1, |_| Leave),
     (1, |_| Discard),
     (2, |_| Apply),

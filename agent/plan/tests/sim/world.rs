@@ -3,8 +3,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use machine_plan::maintenance_lock::Purpose;
-
 use crate::etcd::Cluster;
 use crate::faults::Lost;
 use crate::invariants::Breach;
@@ -121,8 +119,9 @@ impl World {
                     self.remove(at, id, force);
                 }
             }
-            Event::Reboot => self.go_down(at, Purpose::Reboot),
-            Event::Shutdown => self.go_down(at, Purpose::Shutdown),
+            Event::Order(verb) => self.order(at, verb),
+            Event::Cancel => self.cancel(at),
+            Event::Renew => self.renew(at),
             Event::Apply => self.apply(at),
             Event::Move(keeps) => self.moves(at, keeps),
             Event::Leave => self.leave(at, false),
@@ -133,6 +132,8 @@ impl World {
 
     fn round(&mut self, obeying: bool) {
         for at in 0..self.machines.len() {
+            // What was shut down is turned on again in the end.
+            self.machines[at].power |= obeying;
             self.tick(at);
             self.maintenance_lock(at, false, None);
             if obeying {

@@ -52,6 +52,7 @@ fn every_method_has_the_role_stated_here() {
                 | "RestartService"
                 | "Reboot"
                 | "Shutdown"
+                | "CancelOrder"
                 | "EtcdForfeitLeadership"
                 | "EtcdDefragment",
             ) => OPERATOR,
@@ -60,7 +61,7 @@ fn every_method_has_the_role_stated_here() {
                 "ApplyConfig" | "ConfirmConfig" | "GetConfig" | "RollbackConfig" | "Bootstrap"
                 | "Kubeconfig" | "EtcdRemoveMember" | "EtcdSnapshot" | "EtcdBackup" | "EtcdAlarms"
                 | "EtcdLeave" | "EtcdJoin" | "EtcdRecover" | "CreateToken" | "ListTokens"
-                | "DeleteToken" | "PrepareUpgrade" | "Upgrade",
+                | "DeleteToken" | "PrepareUpgrade" | "Upgrade" | "Reset" | "DeleteNode",
             ) => ADMIN,
             ("machine.v1.MachineService", "SignCertificate") => Access::Machine,
             _ => panic!("{path}: say who may call it"),

@@ -5,7 +5,7 @@ use machine_node::conditions::Kind;
 use machine_node::ledger::{Generation, State};
 use machine_node::time::now_ms;
 use machine_node::{boot, facts, kernel_arguments, release};
-use machine_plan::maintenance_lock::Purpose;
+use machine_plan::machine_order::MachineVerb;
 use machine_plan::until_boot::{Booted, UntilBoot, until_boot};
 use machined_proto::v1;
 use tonic::Status;
@@ -40,6 +40,7 @@ impl Machine {
         let generation = current.as_ref().map_or(0, |entry| entry.generation.number);
         let revert_at = self.parts.ledger.pending_try();
         let etcd_order = self.parts.ledger.etcd_order().ok().flatten();
+        let order = self.parts.orders.open();
         v1::StatusResponse {
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
@@ -47,6 +48,7 @@ impl Machine {
             // A generation that no look has seen yet is not in effect, and an order neither.
             settled: status.settled
                 && status.generation == generation
+                && order.is_none()
                 && etcd_order.is_none_or(|order| order.done),
             stages: status.stages.into_iter().map(convert::stage).collect(),
             conditions: self.without_secrets(wrong.into_iter().map(convert::condition).collect()),
@@ -55,11 +57,17 @@ impl Machine {
             last_event: self.parts.board.last_event(),
             revert_at_ms: revert_at.map_or(0, |(_, left)| now_ms().saturating_add_unsigned(left)),
             next_boot: self.next_boot(generation, config),
-            going_down: match self.parts.shutdown.accepted() {
-                Some(Purpose::Shutdown) => "shutdown".to_owned(),
+            going_down: match order.as_ref().map(|order| &order.verb) {
+                Some(MachineVerb::Shutdown) => "shutdown".to_owned(),
                 Some(_) => "reboot".to_owned(),
                 None => String::new(),
             },
+            order: order.map(|order| v1::Order {
+                verb: order.verb.word().to_owned(),
+                id: order.id,
+                by: order.by,
+                ordered_ms: order.ordered_ms,
+            }),
             looked_at: status.generation,
             system: Some(versions(&self.parts.control.system())),
         }

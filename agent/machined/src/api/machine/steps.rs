@@ -101,8 +101,13 @@ impl Machine {
         self.parts.audit.note(record.clone()).await;
         let control = Arc::clone(&self.parts.control);
         if name == AGENT {
-            let act = async move { control.restart(name).await };
-            self.afterwards("restart", None, None, act);
+            let board = Arc::clone(&self.parts.board);
+            tokio::spawn(async move {
+                tokio::time::sleep(machine_node::orders::ANSWER_FIRST).await;
+                if let Err(why) = control.restart(name).await {
+                    board.emit("order", "restart", format!("restart failed: {why}"));
+                }
+            });
         } else if let Err(why) = control.restart(name).await {
             let status = Status::failed_precondition(why);
             self.parts.audit.note(record.refused(&status)).await;

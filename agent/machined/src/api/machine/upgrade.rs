@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt};
 use machine_node::release::{self, System};
 use machine_node::{durable, image};
 use machine_pki::{PublicKeys, Signed};
-use machine_plan::maintenance_lock::Purpose;
+use machine_plan::machine_order::MachineVerb;
 use machine_plan::release::{Here, Manifest, Part, Version, refusals};
 use machined_proto::v1;
 use machined_proto::v1::prepare_upgrade_request::Part as Sent;
@@ -155,7 +155,15 @@ impl Machine {
             free: system.free,
             config: &entry.bundle.config,
         };
-        let found = refusals(&manifest, &here);
+        let mut found = refusals(&manifest, &here);
+        // It would be written over the version that is about to start, or be cut short.
+        let open = self.parts.orders.open();
+        found.extend(open.map(|open| {
+            format!(
+                "{} is being carried out: wait for it, or call it off with machinectl cancel",
+                open.id
+            )
+        }));
         Ok((manifest, found))
     }
 
@@ -164,7 +172,7 @@ impl Machine {
         &self,
         peer: &Peer,
         request: v1::UpgradeRequest,
-    ) -> Result<(), Status> {
+    ) -> Result<String, Status> {
         let wrong = |why: String| Status::invalid_argument(why);
         let version: Version = request.version.parse().map_err(wrong)?;
         let system = self.parts.control.system();
@@ -194,20 +202,17 @@ impl Machine {
                 system.running
             )),
         };
+        let record = Record::new(peer, "Upgrade");
         if let Some(why) = refused {
-            let status = Status::failed_precondition(why);
-            self.parts
-                .audit
-                .note(Record::new(peer, "Upgrade").refused(&status))
-                .await;
-            return Err(status);
+            return self.noted(record, Err(why)).await;
         }
-        let order = power::Order::from(&request).with(release::Order {
-            version,
-            by: peer.by(),
-            works: self.parts.control.works().await,
-        });
-        self.go_down(Purpose::Reboot, peer, order).await
+        let works = self.parts.control.works().await;
+        let how = (request.drain_seconds, request.budget_seconds, request.force);
+        self.give(
+            record,
+            power::order(peer, MachineVerb::Upgrade { version, works }, how)?,
+        )
+        .await
     }
 }
 

@@ -3,114 +3,69 @@
 use super::*;
 
 #[tokio::test]
-async fn who_is_needed_after_all_stays_and_serves_again() {
+async fn a_reboot_is_written_down_shown_and_left_to_the_loop() {
     let served = served().await;
-    *served.control.needed_later.lock().unwrap() = Some("2 of 3 voters answer".to_owned());
-    let mut client = client(&served, "machined:operator").await;
-    client.reboot(v1::RebootRequest::default()).await.unwrap();
-    wait_while(
-        || {
-            served
-                .control
-                .done
-                .lock()
-                .unwrap()
-                .last()
-                .is_none_or(|last| last != "stay")
-                || served.shutdown.in_progress()
-        },
-        "it stays",
-    )
-    .await;
-    let done = served.control.done.lock().unwrap().clone();
-    assert_eq!(done, ["drain 60", "controllers", "API server", "stay"]);
-    assert_eq!(served.shutdown.retire(), Retire::Nothing);
-    let (events, _) = served.board.events_from(0);
-    let called_off = events
-        .iter()
-        .any(|e| e.message.contains("called off: 2 of 3 voters"));
-    assert!(called_off, "{events:?}");
-}
-
-#[tokio::test]
-async fn a_reboot_is_answered_first_and_drains_before_it_goes() {
-    let ends = ["controllers", "API server"];
-    let drains = |seconds: &'static str| [&[seconds][..], &ends, &["reboot"]].concat();
-    for (drain_seconds, force, stuck, expected) in [
-        (0, false, None, drains("drain 60")),
-        (5, false, None, drains("drain 5")),
-        (5, true, None, vec!["reboot"]),
-        (
-            5,
-            false,
-            Some("no bus"),
-            [drains("drain 5"), vec!["stay"]].concat(),
-        ),
-        (5, true, Some("no bus"), vec!["reboot", "stay"]),
-    ] {
-        let served = served().await;
-        *served.control.stuck.lock().unwrap() = stuck.map(str::to_owned);
-        let mut client = client(&served, "machined:operator").await;
-        let request = v1::RebootRequest {
-            drain_seconds,
-            force,
-            budget_seconds: 0,
-        };
-        client.reboot(request).await.unwrap();
-        assert!(served.control.done.lock().unwrap().is_empty());
-        assert_eq!(served.audit().last().unwrap()["method"], "Reboot");
-        wait_while(
-            || served.control.done.lock().unwrap().len() < expected.len(),
-            "it reboots",
-        )
-        .await;
-        assert_eq!(*served.control.done.lock().unwrap(), expected);
-        // Who stays gives its turn back, who goes keeps it to the end.
-        wait_while(
-            || served.shutdown.in_progress() == stuck.is_some(),
-            "it is known whether it goes down",
-        )
-        .await;
-        // The API server comes again where the machine stays.
-        let retire = match force || stuck.is_some() {
-            true => Retire::Nothing,
-            false => Retire::ApiServer,
-        };
-        assert_eq!(served.shutdown.retire(), retire);
-    }
-    let served = served().await;
-    *served.control.needed.lock().unwrap() = Some("1 of 3 voters".to_owned());
-    let mut client = client(&served, "machined:operator").await;
-    let request = v1::RebootRequest::default();
-    let refused = client.reboot(request).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert_eq!(served.audit().last().unwrap()["method"], "Reboot");
-    assert!(!served.shutdown.in_progress());
-    let request = v1::ShutdownRequest {
-        drain_seconds: 3601,
-        ..v1::ShutdownRequest::default()
-    };
-    let refused = client.shutdown(request).await.unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
-}
-
-#[tokio::test]
-async fn a_disruption_budget_holds_the_machine_too_where_it_is_asked_to() {
-    let served = served().await;
-    *served.control.held.lock().unwrap() = Some("cannot evict default/only".to_owned());
     let mut client = client(&served, "machined:operator").await;
     let request = v1::RebootRequest {
         budget_seconds: 600,
-        ..v1::RebootRequest::default()
+        ..Default::default()
     };
-    client.reboot(request).await.unwrap();
-    wait_while(|| served.shutdown.in_progress(), "it stays").await;
-    let done = served.control.done.lock().unwrap().clone();
-    assert_eq!(done, ["drain 60 and 600 for budgets", "stay"]);
-    let (events, _) = served.board.events_from(0);
-    let last = events.last().unwrap();
-    assert_eq!((last.kind, last.object.as_str()), ("order", "reboot"));
-    assert!(last.message.contains("default/only"), "{last:?}");
+    let id = client.reboot(request).await.unwrap().into_inner().order;
+    let order = served.orders.open().unwrap();
+    assert_eq!(
+        (&order.id, order.drain_seconds, order.budget_seconds),
+        (&id, 60, 600)
+    );
+    assert_eq!(served.audit().last().unwrap()["object"], id);
+    let status = client
+        .status(v1::StatusRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(
+        (status.going_down.as_str(), &status.order.unwrap().id),
+        ("reboot", &id)
+    );
+
+    let cancel = |order: &str| v1::CancelOrderRequest {
+        order: order.to_owned(),
+    };
+    let refused = client.cancel_order(cancel("reboot-1")).await.unwrap_err();
+    assert!(refused.message().contains(&id), "{refused}");
+    client.cancel_order(cancel("")).await.unwrap();
+    assert_eq!(
+        *served.control.done.lock().unwrap(),
+        [format!("call off {id}")]
+    );
+}
+
+#[tokio::test]
+async fn a_machine_that_is_needed_refuses_and_goes_without_a_look_by_force() {
+    let served = served().await;
+    *served.control.needed.lock().unwrap() = Some("1 of 3 voters".to_owned());
+    let mut client = client(&served, "machined:operator").await;
+    let refused = client
+        .reboot(v1::RebootRequest::default())
+        .await
+        .unwrap_err();
+    assert_eq!(refused.code(), Code::FailedPrecondition);
+    assert_eq!(served.audit().last().unwrap()["method"], "Reboot");
+    assert!(!served.orders.in_progress());
+    let request = v1::ShutdownRequest {
+        drain_seconds: 3601,
+        ..Default::default()
+    };
+    let refused = client.shutdown(request).await.unwrap_err();
+    assert_eq!(refused.code(), Code::InvalidArgument);
+
+    let request = v1::RebootRequest {
+        force: true,
+        ..Default::default()
+    };
+    let id = client.reboot(request).await.unwrap().into_inner().order;
+    let done = || served.control.done.lock().unwrap().clone();
+    wait_while(|| done().is_empty(), "it goes down").await;
+    assert_eq!(done(), [format!("go down {id}")]);
 }
 
 #[tokio::test]
@@ -118,16 +73,40 @@ async fn of_two_orders_to_go_down_the_first_is_carried_out_and_once() {
     let served = served().await;
     let mut client = client(&served, "machined:operator").await;
     let down = v1::ShutdownRequest::default;
-    client.shutdown(down()).await.unwrap();
-    client.shutdown(down()).await.unwrap();
-    let reboot = v1::RebootRequest::default();
-    let refused = client.reboot(reboot).await.unwrap_err();
-    assert!(refused.message().contains("the opposite"), "{refused}");
-    wait_while(
-        || served.control.done.lock().unwrap().len() < 4,
-        "it goes down",
-    )
-    .await;
-    let done = served.control.done.lock().unwrap().clone();
-    assert_eq!(done, ["drain 60", "controllers", "API server", "shutdown"]);
+    let first = client.shutdown(down()).await.unwrap().into_inner();
+    assert_eq!(client.shutdown(down()).await.unwrap().into_inner(), first);
+    let refused = client
+        .reboot(v1::RebootRequest::default())
+        .await
+        .unwrap_err();
+    assert!(refused.message().starts_with(&first.order), "{refused}");
+    assert_eq!(served.orders.open().unwrap().verb, MachineVerb::Shutdown);
+}
+
+#[tokio::test]
+async fn a_reset_is_ordered_only_with_a_scope_and_nothing_against_it() {
+    let served = served().await;
+    let mut client = client(&served, "machined:admin").await;
+    let refused = client.reset(v1::ResetRequest::default()).await.unwrap_err();
+    assert_eq!(refused.code(), Code::InvalidArgument);
+    let request = v1::ResetRequest {
+        scope: v1::ResetScope::Etcd.into(),
+        force: true,
+        ..Default::default()
+    };
+    let dry = v1::ResetRequest {
+        dry_run: true,
+        ..request.clone()
+    };
+    let wrong = v1::ResetRequest {
+        disks: vec!["S1".to_owned()],
+        ..request.clone()
+    };
+    for (request, refused) in [(dry, 0), (wrong, 1)] {
+        let answer = client.reset(request).await.unwrap().into_inner();
+        assert_eq!((answer.order.as_str(), answer.refused.len()), ("", refused));
+        assert!(!answer.lost.is_empty() && !served.orders.in_progress());
+    }
+    let answer = client.reset(request).await.unwrap().into_inner();
+    assert_eq!(served.orders.open().unwrap().id, answer.order);
 }

@@ -112,15 +112,14 @@ async fn a_release_is_received_written_and_started_by_an_admin() {
         "{refused}"
     );
     client.upgrade(request("1.2.0")).await.unwrap();
-    wait_while(
-        || served.control.done.lock().unwrap().len() < 3,
-        "it goes down",
-    )
-    .await;
-    let done = served.control.done.lock().unwrap().clone();
-    assert_eq!(done[0], "write the release");
-    assert!(done[1].starts_with("start 1.2.0 for "), "{done:?}");
-    assert_eq!(done[2], "reboot");
+    assert_eq!(served.control.done.lock().unwrap()[0], "write the release");
+    let verb = served.orders.open().unwrap().verb;
+    assert!(matches!(verb, MachineVerb::Upgrade { version, .. } if version.to_string() == "1.2.0"));
+    let answers = prepared(&mut client, parts()).await.unwrap();
+    assert!(
+        answers[0].refused[0].contains("is being carried out"),
+        "{answers:?}"
+    );
 }
 
 #[tokio::test]
@@ -185,24 +184,4 @@ async fn a_config_says_whose_releases_count_too() {
     let answers = prepared(&mut client, parts).await.unwrap();
     assert_eq!(answers.last().unwrap().percent, 100);
     assert!(folder.path().join("release/received.json").exists());
-}
-
-#[tokio::test]
-async fn a_version_that_the_boot_loader_cannot_be_given_is_taken_back() {
-    let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
-    let (served, _folder) = machine(&key).await;
-    served.control.system.lock().unwrap().other = Some("1.2.0".parse().unwrap());
-    *served.control.stuck.lock().unwrap() = Some("no space left".to_owned());
-    let request = v1::UpgradeRequest {
-        version: "1.2.0".to_owned(),
-        force: true,
-        ..Default::default()
-    };
-    let mut client = client(&served, "machined:admin").await;
-    client.upgrade(request).await.unwrap();
-    wait_while(|| served.shutdown.in_progress(), "it stays").await;
-    assert_eq!(
-        served.control.done.lock().unwrap()[1..],
-        ["start this version", "stay"]
-    );
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::super::{Patience, call_off, drain, node_path};
+use super::super::{Draining, cordon, cordoned_here, drain, node_path, uncordon};
 use crate::kube::{Error, KubeClient, NODES, NodeObject, Patch, Pod};
 use crate::testing::control_plane::{ControlPlane, printed};
 
@@ -73,18 +73,14 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
 
     let told = Mutex::new(Vec::new());
     let tell = |message| told.lock().unwrap().push(message);
-    let patience = |pods, budgets| Patience {
-        pods: Duration::from_secs(pods),
-        budgets: Duration::from_secs(budgets),
-    };
-    let held = drain(async { Ok(client.clone()) }, "cp1", patience(2, 3), &|_| {}).await;
-    let why = held.unwrap_err();
+    let mut once = Draining::new(Duration::from_secs(60));
+    once.pass(&Ok(client.clone()), "cp1", &|_| {}).await;
+    let why = once.seen.held.concat();
     assert!(
         why.contains("default/held") && why.contains("disruption budget held"),
         "{why}"
     );
-    let ended = drain(async { Ok(client.clone()) }, "cp1", patience(10, 0), &tell).await;
-    ended.unwrap();
+    drain(Ok(client.clone()), "cp1", Duration::from_secs(10), &tell).await;
     let said: Vec<String> = told.into_inner().unwrap();
     for (line, pod) in [(1, "both"), (2, "held")] {
         let refused = format!("cannot evict default/{pod}: ");
@@ -102,11 +98,33 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
     let by_hand = json!({ "spec": { "unschedulable": true } });
     let patched = client.patch(&node_path("w1"), Patch::Merge, &by_hand).await;
     patched.unwrap();
-    for after in [true, false] {
-        for (name, cordoned) in [("cp1", after), ("w1", true)] {
-            let node = client.get::<NodeObject>(&node_path(name)).await.unwrap();
-            assert_eq!(node.spec.unschedulable, cordoned, "{name}");
-            call_off(Ok(client.clone()), name).await.unwrap();
-        }
-    }
+    cordon(&client, "w1").await.unwrap();
+    let seen = async |name| {
+        let node = client.get::<NodeObject>(&node_path(name)).await.unwrap();
+        (
+            node.spec.unschedulable,
+            cordoned_here(&node.metadata.annotations),
+        )
+    };
+    assert_eq!(
+        [seen("cp1").await, seen("w1").await],
+        [(true, true), (true, false)]
+    );
+    uncordon(Ok(client.clone()), "cp1").await.unwrap();
+    assert_eq!(seen("cp1").await, (false, false));
+
+    // Of a reset only what its machine has given up is deleted.
+    let delete = async |order| crate::reset::node::delete(&client, "w1", order).await;
+    assert!(delete("reset-1").await.is_err());
+    let mark = json!({ "metadata": { "annotations": { "machined/reset": "reset-1" } } });
+    client
+        .patch(&node_path("w1"), Patch::Merge, &mark)
+        .await
+        .unwrap();
+    assert!(delete("reset-2").await.is_err());
+    assert_eq!(
+        [delete("reset-1").await, delete("reset-1").await],
+        [Ok(()), Ok(())]
+    );
+    assert!(client.get::<NodeObject>(&node_path("w1")).await.is_err());
 }

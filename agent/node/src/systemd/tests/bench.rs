@@ -66,6 +66,11 @@ impl Bench {
         self.script().on_start(what);
     }
 
+    /// Units that were started and what logind was asked, since this was last called.
+    pub(crate) fn asked(&self) -> Vec<String> {
+        self.script().asked()
+    }
+
     /// Puts unit files in place. The manager has not read them again.
     pub(crate) fn write(&self, units: &[(&'static str, Behaviour)]) {
         for (name, behaviour) in units {

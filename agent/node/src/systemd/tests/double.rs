@@ -21,6 +21,21 @@ struct Script {
     early: bool,
     down: bool,
     on_start: Option<fn(&str)>,
+    /// Units that were started, and what logind was asked.
+    asked: Vec<String>,
+}
+
+struct Logind(SharedScript);
+
+#[interface(name = "org.freedesktop.login1.Manager")]
+impl Logind {
+    fn reboot(&self, _interactive: bool) {
+        self.0.lock().unwrap().asked.push("reboot".to_owned());
+    }
+
+    fn power_off(&self, _interactive: bool) {
+        self.0.lock().unwrap().asked.push("power off".to_owned());
+    }
 }
 
 #[derive(Clone)]
@@ -68,6 +83,7 @@ impl Script {
 
     /// Runs a unit's job: every job that ends with it, in order.
     fn run(&mut self, name: &str, job: (u32, OwnedObjectPath)) -> Vec<EndedJob> {
+        self.asked.push(name.to_owned());
         if let Some(what) = self.on_start {
             what(name);
         }
@@ -125,6 +141,7 @@ impl Double {
             .server(zbus::Guid::generate())
             .p2p()
             .serve_at(MANAGER, manager)
+            .serve_at("/org/freedesktop/login1", Logind(Arc::clone(&script)))
             .build();
         let client = zbus::connection::Builder::unix_stream(theirs).p2p().build();
         let (server, client) = futures_util::join!(server, client);
@@ -143,6 +160,10 @@ impl Double {
     /// As if the machine were told to reboot.
     pub(super) fn go_down(&self) {
         self.lock().down = true;
+    }
+
+    pub(super) fn asked(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().asked)
     }
 
     pub(super) fn on_start(&self, what: fn(&str)) {

@@ -12,7 +12,7 @@ const DOCUMENT: &str =
     include_str!("../../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 const NOW: i64 = 1_795_219_260;
 
-fn desired() -> Desired {
+pub(in crate::stages) fn desired() -> Desired {
     let document = DOCUMENT.replace("hostname: w1", "hostname: own");
     let bundle = machine_config::read(document.as_bytes()).unwrap();
     let facts = HostFacts::at("192.0.2.9".parse().unwrap());
@@ -52,12 +52,16 @@ fn seen(member: u64, purpose: Purpose, ago: i64) -> LockSeen {
     }
 }
 
-fn maintenance_lock(member: u64, purpose: Purpose, ago: i64) -> Probe<LockSeen> {
+pub(in crate::stages) fn maintenance_lock(
+    member: u64,
+    purpose: Purpose,
+    ago: i64,
+) -> Probe<LockSeen> {
     Probe::Seen(seen(member, purpose, ago))
 }
 
 /// A machine of so many on which all runs as it should.
-fn well(desired: &Desired, count: u64) -> Observed {
+pub(in crate::stages) fn well(desired: &Desired, count: u64) -> Observed {
     let files = desired.etcd.begun.last().into_iter();
     let files = files.chain(&desired.api_server).chain(&desired.controllers);
     let there = |file: &RenderedFile| {

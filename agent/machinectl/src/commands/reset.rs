@@ -1,0 +1,190 @@
+//! `reset`: all machines are asked before the first is ordered.
+
+use std::io::IsTerminal;
+
+use machined_proto::v1::{
+    DeleteNodeRequest, ResetRequest, ResetResponse, ResetScope, StatusRequest,
+};
+use serde_json::{Value, json};
+
+use crate::args::{Common, PowerArgs, ResetArgs, Wiped};
+use crate::failure::Failure;
+use crate::fleet::{self, Outcome};
+use crate::session::Session;
+use crate::target::Target;
+use crate::wait::{self, Progress};
+use crate::{command, name, output};
+
+/// Resets the named machines, one after the other.
+pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure> {
+    let request = &request(&args)?;
+    let session = &Session::open(common)?;
+    let targets = session.named_targets("reset")?;
+    let asked = fleet::ask(targets.clone(), |target| async move {
+        ask(session, &target, request, true).await
+    })
+    .await;
+    output::show(args.output.format, &fleet::as_value(&asked, shape), || {
+        listed(&asked)
+    })?;
+    let judged = asked.into_iter().map(|Outcome { target, result }| Outcome {
+        result: result.and_then(|answer| unrefused(&target, answer)),
+        target,
+    });
+    fleet::conclude(judged.collect())?;
+    if args.dry_run {
+        return Ok(());
+    }
+    if !args.yes {
+        confirm(&targets)?;
+    }
+    let (args, all) = (&args, &targets);
+    let done = fleet::one_by_one(targets.clone(), |target| async move {
+        let answer = unrefused(&target, ask(session, &target, request, false).await?)?;
+        let mut progress = Progress::new(target.label());
+        progress.tell("order", &answer.order);
+        wait::gone(session, &target, &answer.order, args.timeout, &mut progress).await?;
+        if !answer.node.is_empty() {
+            progress.tell("node", &delete_node(session, all, &target, answer).await);
+        }
+        progress.tell("reset", "it has gone down; it wipes its disks as it starts, and waits for a config then: see its console");
+        Ok(())
+    });
+    done.await.conclude(None)
+}
+
+fn request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
+    let has = |what| args.wipe.contains(&what);
+    let scope = match (has(Wiped::Everything), has(Wiped::State), has(Wiped::Etcd)) {
+        (true, ..) => ResetScope::Everything,
+        (_, true, true) => ResetScope::Etcd,
+        (_, true, false) => ResetScope::State,
+        (_, false, _) => {
+            return Err(Failure::usage("a reset always wipes the state")
+                .next("--wipe state,etcd; for etcd's data alone: machinectl etcd leave"));
+        }
+    };
+    let power = PowerArgs {
+        drain_timeout: args.drain_timeout,
+        force: args.force,
+    };
+    Ok(ResetRequest {
+        drain_seconds: power.drain_seconds(),
+        force: args.force,
+        budget_seconds: power.budget_seconds(),
+        dry_run: true,
+        scope: scope.into(),
+        disks: args.disks.clone(),
+        quick: args.quick,
+    })
+}
+
+async fn ask(
+    session: &Session,
+    target: &Target,
+    request: &ResetRequest,
+    dry_run: bool,
+) -> Result<ResetResponse, Failure> {
+    let link = session.connect(target).await?;
+    link.call(
+        "reset",
+        link.machine().reset(ResetRequest {
+            dry_run,
+            ..request.clone()
+        }),
+    )
+    .await
+}
+
+fn unrefused(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Failure> {
+    match answer.refused.is_empty() {
+        true => Ok(answer),
+        false => Err(Failure::failed(format!(
+            "{target}: the reset is refused:\n  {}",
+            answer.refused.join("\n  ")
+        ))),
+    }
+}
+
+fn shape(answer: &ResetResponse) -> Value {
+    json!({ "lost": answer.lost, "kept": answer.kept, "refused": answer.refused })
+}
+
+fn listed(asked: &[Outcome<ResetResponse>]) -> String {
+    let mut text = String::new();
+    for (node, answer) in fleet::good(asked) {
+        for (verb, lines) in [("loses", &answer.lost), ("keeps", &answer.kept)] {
+            text.extend(lines.iter().map(|line| format!("{node} {verb} {line}\n")));
+        }
+    }
+    name::told(text)
+}
+
+fn confirm(targets: &[Target]) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(
+            Failure::usage("a reset cannot be undone, and there is no terminal to ask on")
+                .next("the same command with --yes"),
+        );
+    }
+    let names = targets
+        .iter()
+        .map(Target::label)
+        .collect::<Vec<_>>()
+        .join(",");
+    crate::tell!("This cannot be undone. To go on, type {names}");
+    let mut line = String::new();
+    let read = std::io::stdin().read_line(&mut line);
+    match read.is_ok() && line.trim() == names {
+        true => Ok(()),
+        false => Err(Failure::failed("not confirmed: nothing was changed")),
+    }
+}
+
+/// Has one of the context's control planes delete it, and says what came of that.
+async fn delete_node(
+    session: &Session,
+    all: &[Target],
+    gone: &Target,
+    answer: ResetResponse,
+) -> String {
+    let request = &DeleteNodeRequest {
+        name: answer.node,
+        order: answer.order,
+    };
+    let mut others = session.everyone();
+    others.retain(|other| {
+        all.iter()
+            .take_while(|one| *one != gone)
+            .chain([gone])
+            .all(|one| one.label() != other.label())
+    });
+    let found = fleet::ask(others, |target| async move {
+        let link = session.connect(&target).await?;
+        let status = link
+            .call("status", link.machine().status(StatusRequest {}))
+            .await?;
+        Ok((status.role == machine_config::Role::ControlPlane.as_str()).then_some(link))
+    });
+    let mut why = "no control plane of the context answers".to_owned();
+    for link in found
+        .await
+        .into_iter()
+        .filter_map(|outcome| outcome.result.ok().flatten())
+    {
+        match link
+            .call(
+                "delete the node",
+                link.machine().delete_node(request.clone()),
+            )
+            .await
+        {
+            Ok(_) => return "deleted".to_owned(),
+            Err(failure) => why = failure.message,
+        }
+    }
+    format!(
+        "{why}; if the cluster lives on: {}",
+        command!("kubectl delete node {} --ignore-not-found", request.name)
+    )
+}

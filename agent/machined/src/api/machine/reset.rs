@@ -1,0 +1,156 @@
+//! A reset: all that speaks against it is asked before there is an order.
+
+use machine_node::ledger::OrderState;
+use machine_plan::machine_order::MachineVerb;
+use machine_plan::membership::{Member, removal_refused};
+use machine_plan::observed::Probe;
+use machine_plan::reset::{Scope, loss};
+use machined_proto::v1;
+use tonic::Status;
+
+use super::{Machine, power};
+use crate::api::audit::Record;
+use crate::api::peer::Peer;
+
+/// Disks that one request may name.
+const DISKS: usize = 256;
+
+impl Machine {
+    pub(super) async fn order_reset(
+        &self,
+        peer: &Peer,
+        asked: v1::ResetRequest,
+    ) -> Result<v1::ResetResponse, Status> {
+        let scope = match asked.scope() {
+            v1::ResetScope::State => Scope::State,
+            v1::ResetScope::Etcd => Scope::Etcd,
+            v1::ResetScope::Everything => Scope::Everything,
+            v1::ResetScope::Unspecified => {
+                return Err(Status::invalid_argument("scope: STATE, ETCD or EVERYTHING"));
+            }
+        };
+        if asked.disks.len() > DISKS {
+            return Err(Status::invalid_argument(format!(
+                "disks: more than {DISKS}"
+            )));
+        }
+        let entry = self.parts.ledger.current();
+        let entry = entry.ok_or_else(|| Status::failed_precondition("there is no config"))?;
+        let (config, control) = (&entry.bundle.config, &self.parts.control);
+        let storage = control.storage(config.clone()).await;
+        let mut loss = loss(&storage, scope, &asked.disks);
+        loss.wipe.quick = asked.quick;
+        let how = (asked.drain_seconds, asked.budget_seconds, asked.force);
+        let order = power::order(peer, MachineVerb::Reset(loss.wipe), how)?;
+        let mut answer = v1::ResetResponse {
+            lost: loss.lost,
+            kept: loss.kept,
+            refused: loss.refused,
+            ..Default::default()
+        };
+        // The version that it may go back to might not know how to wipe.
+        if control.system().trying().is_some() {
+            answer
+                .refused
+                .push("this version has yet to prove itself: ask again in some minutes".to_owned());
+        }
+        if self.upgrades.try_lock().is_err() {
+            answer.refused.push(
+                "a release is being written to the disk: ask again when it is done".to_owned(),
+            );
+        }
+        let other = self
+            .parts
+            .orders
+            .open()
+            .filter(|open| !asked.force && !open.verb.covers(&order.verb));
+        answer
+            .refused
+            .extend(other.map(|other| power::busy(&other.id)));
+        let (name, leaves) = (config.hostname(), order.verb.leaves());
+        if leaves && config.role().has_node() {
+            answer.node = name.to_string();
+            answer.lost.push(format!("node {name}"));
+        }
+        if config.has_etcd_member() {
+            match (leaves, asked.force) {
+                (true, true) => answer.kept.push(format!("its entry among etcd's members, if the cluster lives on: machinectl etcd remove {name}")),
+                (true, false) => answer.lost.push(format!("etcd member {name}")),
+                (false, _) => {}
+            }
+            if !asked.force {
+                answer.refused.extend(
+                    self.etcd_refuses(leaves)
+                        .await
+                        .unwrap_or_else(|why| vec![why]),
+                );
+            }
+        }
+        let record = Record::new(peer, "Reset");
+        match (asked.dry_run, answer.refused.is_empty()) {
+            (true, _) => {}
+            (false, true) => answer.order = self.give(record, order).await?,
+            (false, false) => drop(self.noted(record, Err(answer.refused.join("; "))).await),
+        }
+        Ok(answer)
+    }
+
+    /// Why this machine's member may not leave, or not be away.
+    async fn etcd_refuses(&self, leaves: bool) -> Result<Vec<String>, String> {
+        let control = &self.parts.control;
+        let (survey, members) = futures_util::join!(control.survey(), control.members());
+        let survey = survey?;
+        let order = self.parts.ledger.bootstrap_order().ok().flatten();
+        let begins = order.is_some_and(|order| order.state == OrderState::Ordered);
+        let members = match members {
+            Ok(members) => members,
+            Err(_)
+                if !leaves || (survey.own.is_none() && survey.data == Probe::Absent && !begins) =>
+            {
+                return Ok(Vec::new());
+            }
+            // One that was removed hears it from the others.
+            Err(why) => control.members_elsewhere().await.map_err(|_| {
+                format!("cannot leave etcd: {why}; if the cluster is gone, --force does not ask it")
+            })?,
+        };
+        let is = |m: &&Member| Some(m.id) == survey.own || m.peer_urls.contains(&survey.peer_url);
+        let Some(own) = members.iter().find(is) else {
+            return Ok(Vec::new());
+        };
+        let quorum = match leaves {
+            true if members.len() == 1 => Some("this is etcd's last member, and the cluster ends with it: machinectl etcd snapshot keeps its data, and --force resets it".to_owned()),
+            true => removal_refused(&members, own.id),
+            false => machine_plan::membership::absence_refused(&members, own.id),
+        };
+        // Where it cannot be read now, the order waits for it.
+        let lock = control.lock_holder().await.ok().flatten();
+        let lock = lock
+            .filter(|lock| lock.member != own.id && members.iter().any(|m| m.id == lock.member));
+        Ok(quorum
+            .into_iter()
+            .chain(lock.map(|lock| lock.held()))
+            .collect())
+    }
+
+    pub(super) async fn drop_node(
+        &self,
+        peer: &Peer,
+        asked: v1::DeleteNodeRequest,
+    ) -> Result<(), Status> {
+        let name: machine_config::Hostname = asked
+            .name
+            .parse()
+            .map_err(|_| Status::invalid_argument("name: it is no node's"))?;
+        let record = Record::new(peer, "DeleteNode").object(format!("node {name}"));
+        let deleted = self
+            .parts
+            .control
+            .delete_node(asked.name, asked.order)
+            .await;
+        self.written_down(record, deleted.map_err(Status::failed_precondition), |()| {
+            None
+        })
+        .await
+    }
+}

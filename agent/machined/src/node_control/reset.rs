@@ -1,0 +1,30 @@
+//! What is asked and done around a reset.
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use machine_config::MachineConfig;
+use machine_node::kube::Kube;
+use machine_node::reset;
+use machine_plan::reset::Storage;
+
+use super::NodeControl;
+use crate::api::control::Resets;
+
+impl Resets for NodeControl {
+    fn storage(&self, config: MachineConfig) -> BoxFuture<'_, Storage> {
+        async move { reset::storage(&config).await }.boxed()
+    }
+
+    fn delete_node(&self, name: String, order: String) -> BoxFuture<'_, Result<(), String>> {
+        async move {
+            let entry = self
+                .ledger
+                .current()
+                .filter(|entry| entry.bundle.config.role().is_control_plane());
+            let entry = entry.ok_or("only a control plane deletes nodes")?;
+            let client = Kube::default().client(&machine_node::access(&entry))?;
+            reset::node::delete(&client, &name, &order).await
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,87 @@
+//! A reset. Right before the restart, what is to be wiped is written to the boot loader's partition, and the state partition gets another
+//! name. By that name the initrd has the next start wipe it before anything is mounted; it gets its own back last.
+
+pub mod node;
+mod wipe;
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use machine_config::MachineConfig;
+use machine_plan::render::ETCD_DATA;
+use machine_plan::reset::{Storage, Wipe};
+
+use crate::boot_loader::esp::{self, Esp};
+use crate::disks::table::{self, Entry};
+use crate::{disks, durable, files};
+
+/// The state partition of the disk that this system runs from, by either name (image/initrd/init).
+const OWN: &str = "/dev/machined/state";
+
+/// Its name, and that while it is to be wiped.
+const STATE: &str = "state";
+const DOOMED: &str = "state-reset";
+
+/// What the agent has ordered, for [`run`].
+const ORDER: &str = "/run/machined/reset-order";
+
+/// The same on the boot loader's partition. Without the name it says nothing.
+const RECORD: &str = "reset.json";
+
+/// This machine's disks; none where they cannot be listed, which prevents only that further ones are wiped.
+pub async fn storage(config: &MachineConfig) -> Storage {
+    let listed = disks::known()
+        .await
+        .inspect_err(|error| tracing::warn!("cannot list the disks: {error:#}"));
+    let etcd = config
+        .volumes()
+        .iter()
+        .find(|volume| volume.mount_path == ETCD_DATA);
+    Storage {
+        disks: listed.unwrap_or_default(),
+        state: std::fs::canonicalize(OWN)
+            .unwrap_or_default()
+            .display()
+            .to_string(),
+        etcd: etcd.map(|volume| disks::followed(&volume.disk)),
+    }
+}
+
+/// Keeps an order, for [`run`] to carry out.
+pub(crate) fn order(wipe: &Wipe) -> anyhow::Result<()> {
+    Ok(files::set_note(
+        Path::new(ORDER),
+        &serde_json::to_string(wipe)?,
+    )?)
+}
+
+/// What systemd starts: for the agent, and in the start that follows.
+pub async fn run(work: &str) -> anyhow::Result<()> {
+    let disk = esp::disk(Path::new(OWN))?;
+    match work {
+        "start" => {
+            let order = std::fs::read(ORDER).with_context(|| format!("read {ORDER}"))?;
+            let esp = Esp::mount(Path::new(esp::OWN)).await?;
+            durable::replace(&esp.path().join(RECORD), &order, 0o600)
+                .context("write to the boot loader's partition what is to be wiped")?;
+            drop(esp);
+            call_state(&disk, DOOMED).await
+        }
+        "stay" => call_state(&disk, STATE).await,
+        "wipe" => wipe::run(&disk).await,
+        other => bail!("{other} is none of start, stay and wipe"),
+    }
+}
+
+async fn state(disk: &Path) -> anyhow::Result<Entry> {
+    let mut entries = table::read(disk).await?.into_iter();
+    let found = entries.find(|entry| [STATE, DOOMED].contains(&entry.name.as_str()));
+    found.with_context(|| format!("{} has no state partition", disk.display()))
+}
+
+async fn call_state(disk: &Path, name: &str) -> anyhow::Result<()> {
+    match state(disk).await? {
+        entry if entry.name == name => Ok(()),
+        entry => entry.call(disk, name, None).await,
+    }
+}

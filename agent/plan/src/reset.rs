@@ -1,0 +1,300 @@
+//! What a reset destroys, and what speaks against it.
+
+use machine_config::DiskSelector;
+use serde::{Deserialize, Serialize};
+
+use crate::disks::{self, Disk, IN_USE};
+
+/// What is wiped beside the state partition, which always is. The default destroys least.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wipe {
+    /// etcd's partition. The machine leaves its cluster before.
+    pub etcd: bool,
+    /// Whole disks.
+    pub disks: Vec<DiskId>,
+    /// Whether signatures and partitions go, and the rest is not overwritten.
+    pub quick: bool,
+}
+
+/// By what a disk is found after a restart, which may give its device to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskId {
+    /// Its serial number; this or the next may be empty.
+    pub serial: String,
+    /// Its world wide name.
+    pub wwn: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+impl DiskId {
+    /// That of a disk.
+    pub fn of(disk: &Disk) -> Self {
+        Self {
+            serial: disk.serial.clone(),
+            wwn: disk.wwn.clone(),
+            bytes: disk.bytes,
+        }
+    }
+
+    /// The disk, where it can be told from all others.
+    pub fn find<'a>(&self, disks: &'a [Disk]) -> Option<&'a Disk> {
+        let named = !self.serial.is_empty() || !self.wwn.is_empty();
+        let mut found = disks.iter().filter(|disk| named && Self::of(disk) == *self);
+        found.next().filter(|_| found.next().is_none())
+    }
+}
+
+/// How much is asked for; each includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// The state partition.
+    State,
+    /// etcd's data.
+    Etcd,
+    /// All local disks.
+    Everything,
+}
+
+/// A machine's disks.
+#[derive(Debug, Clone, Default)]
+pub struct Storage {
+    /// All of them.
+    pub disks: Vec<Disk>,
+    /// The device of the state partition.
+    pub state: String,
+    /// The disk that the config has etcd's data on, where that is not the system's.
+    pub etcd: Option<DiskSelector>,
+}
+
+/// What a reset would do, in lines for a person.
+#[derive(Debug, Default)]
+pub struct Loss {
+    /// For the order.
+    pub wipe: Wipe,
+    /// What goes.
+    pub lost: Vec<String>,
+    /// What stays.
+    pub kept: Vec<String>,
+    /// Why it is not done.
+    pub refused: Vec<String>,
+}
+
+/// `named`: further disks, by serial number or world wide name.
+pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
+    let (mut loss, all) = (Loss::default(), &storage.disks);
+    loss.wipe.etcd = scope >= Scope::Etcd;
+    let own = all
+        .iter()
+        .find(|disk| disk.parts.iter().any(|part| part.path == storage.state));
+    let on = own.map_or_else(|| "the system's disk".to_owned(), shown);
+    loss.lost.push(format!(
+        "configs, keys, logs, containers and local backups of etcd, on {on}"
+    ));
+    match loss.wipe.etcd {
+        true => loss.lost.push(format!("etcd's partition, on {on}")),
+        false => loss
+            .kept
+            .push("etcd's data, and the machine's place in its cluster".to_owned()),
+    }
+    let is = |disk: &Disk, name: &str| {
+        [&disk.serial, &disk.wwn]
+            .iter()
+            .any(|id| !id.is_empty() && id.eq_ignore_ascii_case(name.trim()))
+    };
+    if own.is_none()
+        && (scope == Scope::Everything
+            || !named.is_empty()
+            || (loss.wipe.etcd && storage.etcd.is_some()))
+    {
+        loss.refused.push(
+            "cannot tell the system's disk from others: machinectl logs machined says why"
+                .to_owned(),
+        );
+        return loss;
+    }
+    for name in named {
+        match all.iter().filter(|disk| is(disk, name)).collect::<Vec<_>>()[..] {
+            [] => loss
+                .refused
+                .push(format!("no disk has the serial number or WWN {name:?}")),
+            [disk] if Some(disk) == own => loss.refused.push(format!(
+                "{name} is the system's disk, which keeps the system: leave it out"
+            )),
+            [_] => {}
+            _ => loss.refused.push(format!(
+                "several disks are called {name}: name one by its WWN"
+            )),
+        }
+    }
+    let etcds = storage
+        .etcd
+        .as_ref()
+        .and_then(|wish| disks::one(all, wish).ok());
+    if loss.wipe.etcd && storage.etcd.is_some() && etcds.is_none() {
+        loss.kept
+            .push("the disk of etcd's volume, which is not found".to_owned());
+    }
+    for disk in all.iter().filter(|disk| Some(*disk) != own) {
+        let foreign = disk.unusable.filter(|why| *why != IN_USE);
+        let of_etcd = Some(disk) == etcds;
+        let meant = named.iter().any(|name| is(disk, name))
+            || (of_etcd && loss.wipe.etcd)
+            || (scope == Scope::Everything && foreign.is_none() && !disk.usb);
+        let id = DiskId::of(disk);
+        let against = match id.find(all) {
+            None => Some(
+                "it has no serial number or WWN of its own, and could be taken for another after the restart",
+            ),
+            Some(_) if of_etcd && !loss.wipe.etcd => {
+                Some("it has etcd's data, which this scope keeps")
+            }
+            Some(_) => foreign,
+        };
+        match (meant, against) {
+            (false, _) => loss.kept.push(shown(disk)),
+            (true, Some(why)) => loss
+                .refused
+                .push(format!("cannot wipe {}: {why}", shown(disk))),
+            (true, None) => {
+                loss.lost.push(format!("all of {}", shown(disk)));
+                loss.wipe.disks.push(id);
+            }
+        }
+    }
+    loss
+}
+
+fn shown(disk: &Disk) -> String {
+    let mut facts = vec![disks::Size(disk.bytes).to_string()];
+    for (what, value) in [
+        ("", &disk.model),
+        ("serial ", &disk.serial),
+        ("WWN ", &disk.wwn),
+    ] {
+        facts.extend((!value.is_empty()).then(|| format!("{what}{value}")));
+    }
+    if let disks::Holds::Data(what) = &disk.holds {
+        facts.push(what.clone());
+    }
+    format!("{} ({})", disk.path, facts.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disks::tests::disk;
+    use crate::disks::{Holds, Part};
+
+    fn storage() -> Storage {
+        let names = ["own", "etcd", "data", "stick", "iscsi"];
+        let mut disks = names.map(|name| disk(&format!("/dev/{name}"), name, 480, Holds::Nothing));
+        let state = "/dev/own7".to_owned();
+        disks[0].parts = vec![Part {
+            path: state.clone(),
+            name: "state".to_owned(),
+            formatted: true,
+        }];
+        disks[2].unusable = Some(IN_USE);
+        disks[3].usb = true;
+        disks[4].unusable = Some("it is reached over the network");
+        let etcd = DiskSelector {
+            serial: Some("etcd".to_owned()),
+            ..DiskSelector::default()
+        };
+        Storage {
+            disks: disks.into(),
+            state,
+            etcd: Some(etcd),
+        }
+    }
+
+    fn asked(storage: &Storage, scope: Scope, named: &str) -> Loss {
+        let named: Vec<_> = named.split_terminator(',').map(str::to_owned).collect();
+        loss(storage, scope, &named)
+    }
+
+    #[test]
+    fn only_disks_that_are_meant_are_wiped_and_all_are_listed() {
+        for (scope, named, wiped) in [
+            (Scope::State, "", ""),
+            (Scope::State, "DATA ,data", "data"),
+            (Scope::Etcd, "", "etcd"),
+            (Scope::Etcd, "stick", "etcd stick"),
+            (Scope::Everything, "", "etcd data"),
+        ] {
+            let loss = asked(&storage(), scope, named);
+            let serials: Vec<_> = loss
+                .wipe
+                .disks
+                .iter()
+                .map(|id| id.serial.as_str())
+                .collect();
+            assert_eq!(
+                (serials.join(" ").as_str(), loss.refused.len()),
+                (wiped, 0),
+                "{loss:?}"
+            );
+            assert_eq!(loss.wipe.etcd, scope != Scope::State);
+            for name in ["etcd", "data", "stick", "iscsi"] {
+                let list = if wiped.contains(name) {
+                    &loss.lost
+                } else {
+                    &loss.kept
+                };
+                assert!(
+                    list.concat().contains(&format!("serial {name}")),
+                    "{loss:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn all_that_speaks_against_it_is_said_at_once() {
+        let loss = asked(&storage(), Scope::State, "/dev/data,,own,etcd,iscsi");
+        let expected = [
+            "no disk",
+            "no disk",
+            "the system's disk",
+            "etcd's data",
+            "over the network",
+        ];
+        assert_eq!(loss.refused.len(), expected.len(), "{loss:?}");
+        for (said, expected) in loss.refused.iter().zip(expected) {
+            assert!(said.contains(expected), "{said}");
+        }
+    }
+
+    #[test]
+    fn no_further_disk_is_wiped_where_the_systems_is_not_known() {
+        let storage = Storage {
+            state: String::new(),
+            etcd: None,
+            ..storage()
+        };
+        for (scope, named, refused) in [
+            (Scope::Etcd, "", 0),
+            (Scope::Etcd, "own", 1),
+            (Scope::Everything, "", 1),
+        ] {
+            let loss = asked(&storage, scope, named);
+            assert_eq!(
+                (loss.wipe.disks.len(), loss.refused.len()),
+                (0, refused),
+                "{loss:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_disk_that_could_be_taken_for_another_is_not_wiped() {
+        for serial in ["", "own"] {
+            let mut storage = storage();
+            storage.disks.iter_mut().for_each(|disk| disk.wwn.clear());
+            storage.disks[2].serial = serial.to_owned();
+            let loss = asked(&storage, Scope::Everything, "");
+            assert!(loss.refused[0].contains("taken for another"), "{loss:?}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The way down, for a reboot, a shutdown, an upgrade and a reset alike: virtual IP, pods, controllers, API server, the rest.
+//! systemd would end all of it at the same moment, and an API server that serves on until the load balancers have left it would do
+//! so without its etcd.
+
+use std::time::Duration;
+
+use super::look::Look;
+use super::pods::GOES_DOWN;
+use super::{etcd_address, maintenance_lock};
+use crate::action::Action;
+use crate::files::RenderedFile;
+use crate::machine_order::MachineOrder;
+use crate::maintenance_lock::{MustStay, may_be_missed, purpose};
+use crate::membership::removal_refused;
+use crate::observed::{OpenOrder, Probe, Retire};
+use crate::verdict::Verdict;
+
+/// How long a forced order is left to the call that gave it, whose answer has to leave first.
+const ANSWER: Duration = Duration::from_secs(5);
+
+/// How long a refusal may last: longer than an election, and shorter than the minute after which a silent etcd is not asked.
+const REFUSED: Duration = Duration::from_secs(45);
+
+/// How long a step may fail or wait.
+const STUCK: Duration = Duration::from_secs(900);
+
+pub(super) fn plan(look: &Look<'_>) -> Verdict {
+    let Some(open) = &look.observed.orders.machine else {
+        return Verdict::Settled;
+    };
+    let order = open.order.id.clone();
+    let steps = match open.order.force {
+        _ if open.committed => return Verdict::wait(GOES_DOWN),
+        true if open.idle < ANSWER => return Verdict::wait(GOES_DOWN),
+        true => return Verdict::act(vec![Action::GoDown { order }]),
+        false => next(look, open),
+    };
+    match steps.map_or_else(|instead| instead, Verdict::act) {
+        Verdict::Blocked { reason, .. } if open.idle >= STUCK => call_off(open, reason),
+        _ if open.idle >= STUCK => call_off(open, "its next step fails again and again".to_owned()),
+        verdict => verdict,
+    }
+}
+
+fn next(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
+    let (desired, order) = (look.desired, || open.order.id.clone());
+    let evict = |left, held| Action::EvictPods {
+        order: order(),
+        left,
+        held,
+    };
+    let Some(drain) = &open.drain else {
+        let mut actions = guarded(look, open)?;
+        // Where no other could take it, it stays while there is an API server behind it.
+        if desired.control_planes.len() > 1 && desired.virtual_ip.is_some() {
+            actions.push(Action::ReleaseVirtualIp { order: order() });
+        }
+        actions.push(evict(None, Vec::new()));
+        return Ok(actions);
+    };
+    if !open.drained() {
+        return Ok(vec![evict(Some(drain.left.len()), drain.held.clone())]);
+    }
+    if open.order.budget_seconds > 0 && !drain.held.is_empty() {
+        return Err(call_off(open, drain.held.join("; ")));
+    }
+    // Others may have gone down since the last step.
+    let mut actions = guarded(look, open)?;
+    let stop = |pods, files: &[RenderedFile]| Action::StopPods {
+        order: order(),
+        pods,
+        manifests: files.iter().map(|file| file.path.clone()).collect(),
+    };
+    if desired.api_server.is_some() && look.observed.orders.retire < Retire::ApiServer {
+        actions.push(stop(Retire::Controllers, &desired.controllers));
+        actions.push(stop(Retire::ApiServer, desired.api_server.as_slice()));
+    } else {
+        actions.extend(leave(look, &open.order));
+        actions.push(Action::GoDown { order: order() });
+    }
+    Ok(actions)
+}
+
+/// What has to precede a step that takes something from the others, or what is done in its place.
+fn guarded(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
+    let (etcd, order) = (&look.observed.etcd, &open.order);
+    // A cluster that was ordered may begin at any moment.
+    let was_member = etcd.data != Probe::Absent
+        || etcd.membership != Probe::Absent
+        || look.observed.orders.bootstrap_ordered;
+    if order.verb.leaves()
+        && look.desired.etcd.start.is_some()
+        && was_member
+        && etcd.members.seen().is_none()
+    {
+        let name = &look.desired.hostname;
+        return Err(Verdict::blocked(
+            "cannot leave etcd: no member with a vote answers",
+            format!(
+                "machinectl cancel -n {name}; if the cluster is gone: machinectl reset --force -n {name}"
+            ),
+        ));
+    }
+    let (mut wanted, mut refused) = (order.verb.purpose(), None);
+    if let Some((members, own)) = maintenance_lock::own(look) {
+        wanted = purpose(wanted, own.id, etcd.maintenance_lock.seen());
+        refused = match order.verb.leaves() {
+            // One that only has its name may be another machine.
+            true if etcd.data != Probe::Absent && leave(look, order).is_none() => Some(format!(
+                "cannot tell whether etcd's member {} is this machine's: it has another address",
+                own.shown()
+            )),
+            true => removal_refused(members, own.id),
+            // Its member is away already.
+            false if etcd.data == Probe::Absent && !own.answers() => return Ok(Vec::new()),
+            false => may_be_missed(own.id, members, &etcd.maintenance_lock)
+                .err()
+                .map(MustStay::why),
+        };
+    }
+    let first = match refused {
+        Some(why) => Err(Verdict::wait(why)),
+        None => maintenance_lock::before(look, wanted, Some(&order.id), "cannot go down"),
+    };
+    first.map_err(|instead| match instead {
+        Verdict::Blocked { reason, .. } if open.idle >= REFUSED => call_off(open, reason),
+        instead => instead,
+    })
+}
+
+/// Takes this machine's member out, where that is ordered and it is listed.
+fn leave(look: &Look<'_>, order: &MachineOrder) -> Option<Action> {
+    let members = look
+        .observed
+        .etcd
+        .members
+        .seen()
+        .filter(|_| order.verb.leaves())?;
+    etcd_address::own(look, members).map(|own| Action::LeaveEtcd {
+        id: own.id,
+        name: own.shown().to_owned(),
+    })
+}
+
+fn call_off(open: &OpenOrder, why: String) -> Verdict {
+    let order = open.order.id.clone();
+    Verdict::act(vec![Action::CallOff { order, why }])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,93 @@
+//! Orders outlive their agent and can be called off, and a control plane that is reset leaves neither member nor node. What wipes its disk
+//! is played here: `reset.rs` has that.
+
+use anyhow::ensure;
+use qemu_tests::Deadline;
+use qemu_tests::netns::Cluster;
+
+const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
+
+/// A pod on cp1 that its budget holds there.
+const HELD: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: db-1, labels: {app: db}}
+spec: {nodeName: cp1, terminationGracePeriodSeconds: 0, containers: [{name: main, image: none}]}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: db}
+spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
+";
+
+fn kubectl(cluster: &Cluster, words: &str) -> anyhow::Result<String> {
+    let server = format!(
+        "--server=https://{}:6443",
+        cluster.at("cp2")?.trim_start_matches("cp2=")
+    );
+    let words: Vec<_> = words.split(' ').chain([server.as_str()]).collect();
+    let ran = cluster.kubectl(&words, &Deadline::new(60, "kubectl"))?;
+    ensure!(ran.code == 0, "{words:?}: {}", ran.stderr);
+    Ok(ran.stdout)
+}
+
+#[test]
+fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> anyhow::Result<()> {
+    let mut cluster = Cluster::together("netns-reset", DOUBLE, &ALL)?;
+    let (at, held) = (cluster.at("cp1")?, cluster.home().join("held.yaml"));
+    qemu_tests::put(&held, HELD)?;
+    cluster.until(120, "a pod that is held", |this, _| {
+        kubectl(this, &format!("apply -f {}", held.display()))?;
+        kubectl(
+            this,
+            r#"patch pod db-1 --subresource=status -p {"status":{"phase":"Running"}}"#,
+        )
+        .map(drop)
+    })?;
+    cluster.until(180, "cp1 to take the order", |this, _| {
+        this.machinectl(&["reboot", "-n", &at], 60).map(drop)
+    })?;
+    let drains = |this: &mut Cluster, deadline: &Deadline| {
+        for command in ["status", "plan"] {
+            let said = this.ask(&[command, "-n", &at], deadline)?.stdout;
+            ensure!(
+                said.contains("1 pod left; cannot evict default/db-1"),
+                "{said}"
+            );
+        }
+        Ok(())
+    };
+    cluster.until(60, "the budget to be named", drains)?;
+    cluster.node("cp1")?.kill("machined.service")?;
+    cluster.until(60, "the next agent to go on", |this, deadline| {
+        let events = this.ask(&["events", "-n", &at, "--kind", "audit"], deadline)?;
+        ensure!(
+            events.code == 0 && !events.stdout.contains("Reboot"),
+            "{}",
+            events.stdout
+        );
+        drains(this, deadline)
+    })?;
+    eprintln!("{}", cluster.machinectl(&["status", "-n", &at], 60)?);
+    cluster.machinectl(&["cancel", "-n", &at], 60)?;
+    cluster.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 120)?;
+    ensure!(
+        kubectl(&cluster, "get node cp1 -o jsonpath={.spec.unschedulable}")?.is_empty(),
+        "it is cordoned still"
+    );
+    kubectl(&cluster, "delete pdb db")?;
+
+    // The one that began the cluster, and remembers no other member.
+    cluster.machinectl(&["reset", "-n", &at, "--yes"], 300)?;
+    cluster.ended("cp1", 60)?;
+    cluster.until_together(&ALL[1..], 120)?;
+    let nodes = kubectl(&cluster, "get nodes -o name")?;
+    ensure!(!nodes.contains("cp1"), "{nodes}");
+    cluster.node("cp1")?.wipe_disk()?;
+    cluster.power_on(&["cp1"])?;
+    cluster.enrol(&["cp1"])?;
+    cluster.until_together(&ALL, 300)?;
+    cluster.done();
+    Ok(())
+}

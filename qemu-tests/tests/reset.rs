@@ -1,0 +1,140 @@
+//! A server is reset, loses its power while it wipes, and is as a new one afterwards: another cluster takes it.
+
+use anyhow::ensure;
+use qemu_tests::{
+    Image, Machine, Server, Spec, Workshop, empty_disk, enrolment, gen_config, machinectl,
+    machinectl_fails, put,
+};
+
+/// Its member has a disk of its own, and its kernel arguments.
+const SETTINGS: &str = "machine:
+  kernelArguments: [hugepages=4]
+  volumes: [{name: etcd, disk: {serial: data}, mountPath: /var/lib/etcd}]
+";
+
+const LEFTOVER: &str =
+    "/sys/firmware/efi/efivars/LoaderConfigTimeout-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+
+#[test]
+fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
+    let (image, shop) = (Image::from_env()?, Workshop::new("reset")?);
+    let home = shop.path();
+    let (patch, data) = (home.join("settings.yaml"), home.join("data.qcow2"));
+    put(&patch, SETTINGS)?;
+    empty_disk(&data)?;
+    let cluster = |name: &str, more: &str| {
+        let words = format!(
+            "--name {name} --endpoint 10.0.2.15:6443 --control-planes cp1 --etcd-nodes e1=10.0.2.15 --cert-sans 127.0.0.1 \
+             --node-subnets 10.0.2.0/24 {more}"
+        );
+        gen_config(home, name, &words.split_whitespace().collect::<Vec<_>>())
+    };
+    let old = cluster("old", &format!("--patch e1={}", patch.display()))?;
+    let mut spec = Spec {
+        name: "e1".to_owned(),
+        credentials: vec![("machined.enrolment".into(), enrolment(home, &old, "e1")?)],
+        server: Some(Server {
+            data: Some(data),
+            ..Server::default()
+        }),
+        shell: true,
+        ..Spec::default()
+    };
+    let mut machine = Machine::boot(&image, &shop, &spec)?;
+    machine.console("machined: maintenance", 300)?;
+    let node = format!("e1={}", machine.api);
+    machinectl(
+        home,
+        &[
+            "apply-config",
+            "-n",
+            &node,
+            "-f",
+            &old.join("e1.yaml").display().to_string(),
+        ],
+        60,
+    )?;
+    machine.console("e1 serves the machine API, generation 1", 120)?;
+    machinectl(
+        home,
+        &["bootstrap", "-n", &node, "--wait", "--timeout", "10h"],
+        400,
+    )?;
+    machine.sh(
+        &format!("printf '\\007\\0\\0\\0000\\0\\0\\0' >{LEFTOVER} && echo left >/var/left && sync"),
+        30,
+    )?;
+
+    let refused = machinectl_fails(
+        home,
+        &["reset", "-n", &node, "--disk", "other", "--yes"],
+        60,
+    )?;
+    for why in ["last member", "no disk has the serial number"] {
+        ensure!(refused.stderr.contains(why), "{}", refused.stderr);
+    }
+    let listed = machinectl(home, &["reset", "-n", &node, "--force", "--yes"], 300)?;
+    ensure!(
+        listed
+            .lines()
+            .any(|line| line.contains("loses all of") && line.contains("serial data")),
+        "{listed}"
+    );
+    machine.ended(120)?;
+
+    spec.credentials.clear();
+    let machine = Machine::boot(&image, &shop, &spec)?;
+    machine.console("reset: wiping /dev/nvme", 300)?;
+    machine.cut_power();
+    let mut machine = Machine::boot(&image, &shop, &spec)?;
+    machine.console("reset: done", 300)?;
+    let line = machine.console("enrolment code ", 120)?;
+    let code = line.rsplit(' ').next().unwrap_or_default().trim();
+    let clean = [
+        "! test -e /var/left",
+        &format!("! test -e {LEFTOVER}"),
+        "! grep -q hugepages /proc/cmdline",
+        "test -z \"$(wipefs /dev/disk/by-id/nvme-QEMU_NVMe_Ctrl_data)\"",
+        "mkdir /run/esp && mount -o ro /dev/machined/esp /run/esp",
+        "! grep -rq options /run/esp/loader/entries && ! test -e /run/esp/reset.json",
+        "umount /run/esp",
+    ];
+    machine.sh(&clean.join(" && "), 60)?;
+
+    let (new, node) = (cluster("new", "")?, format!("e1={}", machine.api));
+    let config = new.join("e1.yaml").display().to_string();
+    machinectl(
+        home,
+        &[
+            "-c",
+            "new",
+            "apply-config",
+            "-n",
+            &node,
+            "-f",
+            &config,
+            "--code",
+            code,
+        ],
+        60,
+    )?;
+    machine.console("e1 serves the machine API, generation 1", 120)?;
+    machinectl(
+        home,
+        &[
+            "-c",
+            "new",
+            "bootstrap",
+            "-n",
+            &node,
+            "--wait",
+            "--timeout",
+            "10h",
+        ],
+        400,
+    )?;
+    machinectl_fails(home, &["-c", "old", "status", "-n", &node], 60)?;
+    machine.cut_power();
+    shop.done();
+    Ok(())
+}
