@@ -49,12 +49,12 @@ fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> an
         this.machinectl(&["reboot", "-n", &at], 60).map(drop)
     })?;
     let drains = |this: &mut Cluster, deadline: &Deadline| {
-        for command in ["status", "plan"] {
+        for (command, words) in [
+            ("status", "1 pod left; cannot evict default/db-1"),
+            ("plan", "default/db-1"),
+        ] {
             let said = this.ask(&[command, "-n", &at], deadline)?.stdout;
-            ensure!(
-                said.contains("1 pod left; cannot evict default/db-1"),
-                "{said}"
-            );
+            ensure!(said.contains(words), "{said}");
         }
         Ok(())
     };

@@ -51,10 +51,10 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
             &node,
             "-f",
             &old.join("e1.yaml").display().to_string(),
+            "--wait",
         ],
-        60,
+        400,
     )?;
-    machine.console("e1 serves the machine API, generation 1", 120)?;
     machinectl(
         home,
         &["bootstrap", "-n", &node, "--wait", "--timeout", "10h"],
@@ -115,10 +115,10 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
             &config,
             "--code",
             code,
+            "--wait",
         ],
-        60,
+        400,
     )?;
-    machine.console("e1 serves the machine API, generation 1", 120)?;
     machinectl(
         home,
         &[

@@ -122,8 +122,13 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
                 "{name} is the system's disk, which keeps the system: leave it out"
             )),
             [_] => {}
-            _ => loss.refused.push(format!(
-                "several disks are called {name}: name one by its WWN"
+            ref several => loss.refused.push(format!(
+                "several disks are called {name}: name one by its WWN ({})",
+                several
+                    .iter()
+                    .map(|disk| disk.wwn.as_str())
+                    .collect::<Vec<_>>()
+                    .join(", ")
             )),
         }
     }
@@ -167,11 +172,12 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
 
 fn shown(disk: &Disk) -> String {
     let mut facts = vec![disks::Size(disk.bytes).to_string()];
-    for (what, value) in [
-        ("", &disk.model),
-        ("serial ", &disk.serial),
-        ("WWN ", &disk.wwn),
-    ] {
+    let id = if disk.serial.is_empty() {
+        ("WWN ", &disk.wwn)
+    } else {
+        ("serial ", &disk.serial)
+    };
+    for (what, value) in [("", &disk.model), id] {
         facts.extend((!value.is_empty()).then(|| format!("{what}{value}")));
     }
     if let disks::Holds::Data(what) = &disk.holds {

@@ -84,10 +84,14 @@ fn next(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
 /// What has to precede a step that takes something from the others, or what is done in its place.
 fn guarded(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     let (etcd, order) = (&look.observed.etcd, &open.order);
-    // A cluster that was ordered may begin at any moment.
-    let was_member = etcd.data != Probe::Absent
-        || etcd.membership != Probe::Absent
-        || look.observed.orders.bootstrap_ordered;
+    let was_member = etcd.data != Probe::Absent || etcd.membership != Probe::Absent;
+    // Its cluster may begin at any moment, and others join it.
+    if order.verb.leaves() && !was_member && look.observed.orders.bootstrap_ordered {
+        return Err(call_off(
+            open,
+            "this machine was ordered to bootstrap".to_owned(),
+        ));
+    }
     if order.verb.leaves()
         && look.desired.etcd.start.is_some()
         && was_member

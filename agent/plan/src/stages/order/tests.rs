@@ -176,9 +176,14 @@ fn etcds_data_goes_only_after_its_member() {
     observed.etcd.members = Probe::Unreadable("silence".to_owned());
     open(&mut observed).idle = REFUSED;
     assert!(said(&observed).starts_with("waits: cannot leave etcd"));
+    open(&mut observed).idle = STUCK;
+    assert!(said(&observed).starts_with("call o off: cannot leave etcd"));
+    open(&mut observed).idle = Duration::ZERO;
     (observed.etcd.data, observed.etcd.membership) = (Probe::Absent, Probe::Absent);
     assert_eq!(said(&observed), "go down (o)");
     observed.orders.bootstrap_ordered = true;
-    open(&mut observed).idle = STUCK;
-    assert!(said(&observed).starts_with("call o off: cannot leave etcd"));
+    assert_eq!(
+        said(&observed),
+        "call o off: this machine was ordered to bootstrap"
+    );
 }
