@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use machine_config::ClusterSecrets;
 use machine_node::conditions::{Condition, Kind, Source};
 use machine_node::ledger::{Entry, Ledger};
-use machine_node::{Node, backup, volumes};
+use machine_node::{Node, NodeError, backup, volumes};
 use machine_plan::action::Action;
 use machine_plan::desired::Desired;
 use machine_plan::facts::HostFacts;
@@ -248,6 +248,10 @@ impl Reconciler {
         let mut changed = false;
         for action in actions {
             if let Err(e) = self.node.execute(entry, action).await {
+                // By a person, since this was planned: the loop has been woken.
+                if let NodeError::CalledOff = e {
+                    break;
+                }
                 let failure = e.to_string();
                 // What fails again as it did is no news.
                 let same = |s: &StageStatus| s.name == stage.word() && s.message == failure;
