@@ -31,7 +31,8 @@
 //! an order, or a member with data taken out by force meanwhile or while another's data is gone; a reboot,
 //! or a changed manifest, while nobody answers. Nor a cluster whose majority is lost for good; a disk lost
 //! while another voter is between two addresses; an address changed while a voter's data is gone, or the
-//! last change is not done; etcd's directory emptied under an etcd of a machine whose ledger is lost; a
+//! last change is not done; etcd's directory emptied under a learner, or under an etcd of a machine whose
+//! ledger is lost; a ledger lost while the request to take its member out is on its way; a
 //! founder's data alone lost while its order is open and it has not yet seen itself in the list, though
 //! others have joined; a founder taken out by force before it knows who it is; addresses of two machines
 //! changed at once, or that of a learner whose ledger alone is lost; all others taken

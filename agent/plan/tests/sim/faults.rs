@@ -1,5 +1,6 @@
 //! What fails, and what is lost.
 
+use machine_plan::action::Action;
 use machine_plan::membership::{MemberId, quorum};
 
 use crate::etcd::Cluster;
@@ -38,7 +39,8 @@ impl World {
     /// lost.
     pub(crate) fn lose(&mut self, at: usize, what: Lost) -> bool {
         let url = crate::agent::peer_url(&self.machines[at]);
-        let removed = |id| match self.cluster.find(id) {
+        let leaves = matches!(self.machines[at].underway, Some(Action::LeaveEtcd { .. }));
+        let removed = |id| match self.cluster.find(id).filter(|_| !leaves) {
             None => true,
             // Nor a learner where it is now.
             Some(e) => e.member.learner && e.member.peer_urls[0] != url,
@@ -71,6 +73,8 @@ impl World {
         if what == Lost::Etcd && bootstrapping && self.cluster.members.len() > 1 {
             return false;
         }
+        // A learner that runs on without its directory may get its vote, and be the majority that is lost.
+        let learns = data.is_some_and(|id| !self.cluster.votes(id));
         let machine = &mut self.machines[at];
         // A disk is replaced with the machine off. Etcd's directory may also be emptied while etcd runs
         // on; not in the boot in which its member began, whose manifest says how: no shell is there
@@ -82,7 +86,8 @@ impl World {
         let joined = machine.membership.as_ref();
         let began_now = joined.is_none_or(|joined| joined.boot == now);
         let running = machine.manifest.as_ref().is_some_and(|m| alone(&m.told)) && !began_now;
-        if what != Lost::Etcd || !running || matches!(machine.etcd, Process::Starting(_)) {
+        if what != Lost::Etcd || !running || learns || matches!(machine.etcd, Process::Starting(_))
+        {
             machine.stop();
             machine.orders.prepared = None;
         }

@@ -116,7 +116,7 @@ impl World {
         let discards = self.machines.iter().any(|m| m.ordered() == discards);
         let refused = match own {
             Some(own) if discard => {
-                let dear = discard_refused(&members, own.id).is_some();
+                let dear = discard_refused(&self.without_ghosts(&members), own.id).is_some();
                 dear || open || !self.may_go_down(at, Purpose::Leave)
             }
             Some(own) => removal_refused(&members, own.id).is_some(),
