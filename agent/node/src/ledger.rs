@@ -7,7 +7,7 @@
 //! - `NNNNNNNNNN.confirmed`, `NNNNNNNNNN.reverted`: empty marks.
 //! - `NNNNNNNNNN.unproven`: who has to answer before it is kept, see [`witnesses`].
 //! - `bootstrap.order`: the one-shot order, see [`orders`].
-//! - `machine.order`: an open reset, see [`crate::orders`].
+//! - `machine.order`: an open reset, which the agent's `Orders` keep here.
 //! - `control-planes`: where they are, see [`control_planes`].
 //! - `etcd.membership`: this machine's member of etcd, see [`membership`].
 //! - `extras`: which extra settings programs have run with, see [`extras`].
