@@ -66,7 +66,7 @@ kills runs="100": binaries nextest
 # Stories on booted machines. Logs of a failed one stay where it says.
 stories: (releases "0.0.1") (booted "stories")
 
-# The longer ones: a machine through hard times, a server from a stick to Ready, workers that join, one of them by kubeadm. Three quarters of an hour where machines are emulated.
+# The longer ones: a machine through hard times, a server from a stick to Ready, workers that join, one of them by kubeadm, reset and renewal. More than an hour where machines are emulated.
 stories-long: registry storage-servers (releases "0.0.1 0.0.2") (booted "stories-long")
 
 # The story of a server whose firmware starts only what is signed: it has its first system from the network, and goes over to another.
