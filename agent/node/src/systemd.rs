@@ -19,6 +19,7 @@ struct Listed {
     active: String,
     sub: String,
     path: zbus::OwnedObjectPath,
+    has_job: bool,
 }
 
 /// The longest a start job may take: systemd's own default is 90 s, and it
@@ -111,11 +112,12 @@ impl Systemd {
         let names = names.iter().map(|&name| name.to_owned()).collect();
         let units = self.manager().await?.list_units_by_names(names).await?;
         let known = units.into_iter().filter(|unit| unit.2 != "not-found");
-        let listed = known.map(|(name, _, _, active, sub, _, path, ..)| Listed {
+        let listed = known.map(|(name, _, _, active, sub, _, path, job, ..)| Listed {
             name,
             active,
             sub,
             path,
+            has_job: job != 0,
         });
         Ok(listed.collect())
     }
@@ -176,6 +178,14 @@ impl Systemd {
         };
         let asked = asked.await.map(drop);
         asked.map_err(|e| error("start", unit, e.to_string()))
+    }
+
+    /// Whether a oneshot that was begun is over. Its state alone does not tell: it is inactive, too, while its job waits in
+    /// systemd's queue. What cannot be asked is not over.
+    pub async fn has_ended(&self, unit: &str) -> bool {
+        let at_work = |unit: &Listed| unit.has_job || unit.active == "activating";
+        let listed = self.list(&[unit]).await;
+        listed.is_ok_and(|listed| !listed.iter().any(at_work))
     }
 
     /// Starts or restarts a unit.

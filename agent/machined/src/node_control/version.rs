@@ -8,7 +8,6 @@ use futures_util::{FutureExt, StreamExt};
 use machine_node::release::{self, Progress, System};
 use machine_node::systemd::Systemd;
 use machine_node::{neighbours, trial};
-use machine_plan::observed::Probe;
 use machine_plan::trial::Works;
 
 use super::NodeControl;
@@ -50,16 +49,12 @@ async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> 
     loop {
         tokio::time::sleep(LOOK).await;
         // First: what it has said before it ended is there then.
-        let runs = match systemd.unit(WRITES).await {
-            Probe::Seen(unit) => matches!(unit.active_state.as_str(), "activating" | "active"),
-            Probe::Absent => false,
-            Probe::Unreadable(_) => true,
-        };
+        let ended = systemd.has_ended(WRITES).await;
         let now = release::progress().unwrap_or_else(|| last.clone());
         match () {
             () if !now.failed.is_empty() => return Err(now.failed),
             () if now != *last => return Ok(now),
-            () if !runs => {
+            () if ended => {
                 return Err(format!(
                     "{WRITES} ended without a word: machinectl logs {WRITES}"
                 ));

@@ -39,14 +39,11 @@ impl Node {
         if since.is_none_or(|began| crate::boot::uptime() <= began + BEGINS) {
             return runs;
         }
-        let seen = self.systemd.unit(work.unit).await;
-        let runs_still = seen
-            .seen()
-            .is_none_or(|unit| unit.active_state == "activating");
+        let ended = self.systemd.has_ended(work.unit).await;
         // It may have ended while systemd was asked.
         let mut runs = work.runs();
         if let Some(run) = runs.last.as_mut().filter(|run| run.ended.is_none())
-            && !runs_still
+            && ended
         {
             let end = broken_off(work);
             run.ended = Some(end.clone());

@@ -10,7 +10,8 @@ use super::write::is_half;
 use crate::disks::table::{self, Entry};
 use crate::programs;
 
-const TABLE: Duration = Duration::from_secs(60);
+/// What udev allows one event. Each change of the table has it read every partition of the disk again.
+const UDEV: Duration = Duration::from_secs(180);
 
 /// What a partition is called that has nothing to start.
 pub const EMPTY: &str = "_empty";
@@ -79,7 +80,7 @@ impl Idle {
         self.entry.call(&self.disk, name, Some(id)).await?;
         // The agent knows versions by what udev knows, and is asked to start one the moment that this has ended.
         let node = self.entry.node.display().to_string();
-        programs::run("udevadm", &["trigger", "--settle", &node], "", TABLE)
+        programs::run("udevadm", &["trigger", "--settle", &node], "", UDEV)
             .await
             .with_context(|| format!("have udev read the name of {node}"))?;
         Ok(())

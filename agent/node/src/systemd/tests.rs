@@ -53,6 +53,31 @@ scenarios!(
     a_unit_is_stopped_and_one_that_does_not_run_is_stopped,
 );
 
+mod queue {
+    mod real {
+        use super::super::bench::{Behaviour, Bench};
+
+        #[tokio::test]
+        async fn a_unit_whose_job_still_waits_has_not_ended() {
+            let bench = Bench::real().await;
+            bench.write(&[
+                ("stuck.service", Behaviour::NeverStarts),
+                ("later.service", Behaviour::Needs("stuck.service")),
+            ]);
+            let systemd = &bench.systemd;
+            assert!(systemd.has_ended("later.service").await);
+            systemd.begin("later.service").await.unwrap();
+            let later = systemd.unit("later.service").await;
+            assert_eq!(later.seen().unwrap().active_state, "inactive");
+            for unit in ["later.service", "stuck.service"] {
+                assert!(!systemd.has_ended(unit).await, "{unit}");
+            }
+            systemd.stop("stuck.service").await.unwrap();
+            assert!(systemd.has_ended("stuck.service").await);
+        }
+    }
+}
+
 // Only a script can be this quick; on a busy machine so can systemd.
 #[tokio::test]
 async fn a_job_that_ends_before_the_call_returns_is_seen() {
