@@ -15,6 +15,11 @@ const SETTINGS: &str = "machine:
 const LEFTOVER: &str =
     "/sys/firmware/efi/efivars/LoaderConfigTimeout-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
+/// A reset that is called off after its last write.
+const TAKEN_BACK: &str = "named() { blkid --probe /dev/machined/state | grep -q \"PART_ENTRY_NAME=.$1. \"; } \
+    && echo {} >/run/machined/reset-order && systemctl start machined-reset@start && named state-reset \
+    && systemctl start machined-reset@stay && named state";
+
 #[test]
 fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("reset")?);
@@ -65,14 +70,17 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
         30,
     )?;
 
+    machine.sh("blockdev --setro /dev/machined/esp", 30)?;
     let refused = machinectl_fails(
         home,
         &["reset", "-n", &node, "--disk", "other", "--yes"],
         60,
     )?;
-    for why in ["last member", "no disk has the serial number"] {
+    for why in ["last member", "no disk has the serial", "boot partition"] {
         ensure!(refused.stderr.contains(why), "{}", refused.stderr);
     }
+    machine.sh("blockdev --setrw /dev/machined/esp", 30)?;
+    machine.sh(TAKEN_BACK, 120)?;
     let listed = machinectl(home, &["reset", "-n", &node, "--force", "--yes"], 300)?;
     ensure!(
         listed

@@ -6,13 +6,15 @@ mod wipe;
 
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use machine_config::MachineConfig;
 use machine_plan::render::ETCD_DATA;
 use machine_plan::reset::{Storage, Wipe};
+use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::boot_loader::esp::{self, Esp};
 use crate::disks::table::{self, Entry};
+use crate::systemd::Systemd;
 use crate::{disks, durable, files};
 
 /// The state partition of the disk that this system runs from, by either name (image/initrd/init).
@@ -28,8 +30,17 @@ const ORDER: &str = "/run/machined/reset-order";
 /// The same on the boot loader's partition. Without the name it says nothing.
 const RECORD: &str = "reset.json";
 
+/// Bytes that it needs there at most.
+const ROOM: u64 = 256 << 10;
+
+/// Has the rights to look at that partition.
+const CHECKS: &str = "machined-reset@check.service";
+
 /// This machine's disks; none where they cannot be listed, which prevents only that further ones are wiped.
-pub async fn storage(config: &MachineConfig) -> Storage {
+pub async fn storage(config: &MachineConfig, systemd: &Systemd) -> Storage {
+    let unfit = systemd.start(CHECKS).await.err().map(|_| {
+        format!("the boot partition cannot record a reset: machinectl logs {CHECKS} says why")
+    });
     let listed = disks::known()
         .await
         .inspect_err(|error| tracing::warn!("cannot list the disks: {error:#}"));
@@ -44,6 +55,7 @@ pub async fn storage(config: &MachineConfig) -> Storage {
             .display()
             .to_string(),
         etcd: etcd.map(|volume| disks::followed(&volume.disk)),
+        unfit,
     }
 }
 
@@ -59,6 +71,7 @@ pub(crate) fn order(wipe: &Wipe) -> anyhow::Result<()> {
 pub async fn run(work: &str) -> anyhow::Result<()> {
     let disk = esp::disk(Path::new(OWN))?;
     match work {
+        "check" => check(&disk).await,
         "start" => {
             let order = std::fs::read(ORDER).with_context(|| format!("read {ORDER}"))?;
             let esp = Esp::mount(Path::new(esp::OWN)).await?;
@@ -69,8 +82,24 @@ pub async fn run(work: &str) -> anyhow::Result<()> {
         }
         "stay" => call_state(&disk, STATE).await,
         "wipe" => wipe::run(&disk).await,
-        other => bail!("{other} is none of start, stay and wipe"),
+        other => bail!("{other} is none of check, start, stay and wipe"),
     }
+}
+
+/// What `start` needs. It comes after the member has left etcd, too late for a refusal.
+async fn check(disk: &Path) -> anyhow::Result<()> {
+    state(disk).await?;
+    let esp = Esp::mount(Path::new(esp::OWN)).await?;
+    let room = statvfs(esp.path()).context("look at the boot partition")?;
+    ensure!(
+        !room.f_flag.contains(StatVfsMountFlags::RDONLY),
+        "the boot partition is read-only"
+    );
+    ensure!(
+        room.f_bavail.saturating_mul(room.f_frsize) >= ROOM,
+        "the boot partition is full"
+    );
+    Ok(())
 }
 
 async fn state(disk: &Path) -> anyhow::Result<Entry> {

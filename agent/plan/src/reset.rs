@@ -65,6 +65,8 @@ pub struct Storage {
     pub state: String,
     /// The disk that the config has etcd's data on, where that is not the system's.
     pub etcd: Option<DiskSelector>,
+    /// Why the next start could not be told what to wipe.
+    pub unfit: Option<String>,
 }
 
 /// What a reset would do, in lines for a person.
@@ -84,6 +86,7 @@ pub struct Loss {
 pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
     let (mut loss, all) = (Loss::default(), &storage.disks);
     loss.wipe.etcd = scope >= Scope::Etcd;
+    loss.refused.extend(storage.unfit.clone());
     let own = all
         .iter()
         .find(|disk| disk.parts.iter().any(|part| part.path == storage.state));
@@ -212,12 +215,23 @@ mod tests {
             disks: disks.into(),
             state,
             etcd: Some(etcd),
+            unfit: None,
         }
     }
 
     fn asked(storage: &Storage, scope: Scope, named: &str) -> Loss {
         let named: Vec<_> = named.split_terminator(',').map(str::to_owned).collect();
         loss(storage, scope, &named)
+    }
+
+    #[test]
+    fn a_reset_that_could_not_be_recorded_is_refused_with_all_other_reasons() {
+        let storage = Storage {
+            unfit: Some("the boot partition".to_owned()),
+            ..storage()
+        };
+        let refused = asked(&storage, Scope::Etcd, "other").refused;
+        assert_eq!((refused.len(), &*refused[0]), (2, "the boot partition"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::api::control::Resets;
 
 impl Resets for NodeControl {
     fn storage(&self, config: MachineConfig) -> BoxFuture<'_, Storage> {
-        async move { reset::storage(&config).await }.boxed()
+        async move { reset::storage(&config, &self.systemd).await }.boxed()
     }
 
     fn delete_node(&self, name: String, order: String) -> BoxFuture<'_, Result<(), String>> {
