@@ -132,6 +132,11 @@ fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
         }
         return;
     }
+    pass_on(item, to, account);
+}
+
+/// Sets a field to the input's value, whatever its shape.
+pub(super) fn pass_on(item: Item, to: &Path, account: &mut Account) {
     match value(&item.node) {
         Some(value) => account.draft.try_set(to.clone(), value, item.origin),
         None => {
@@ -155,7 +160,7 @@ fn is_unset(shown: &str, node: &Node) -> bool {
 }
 
 /// A value of any shape; none where it holds what JSON has no form for.
-pub(super) fn value(node: &Node) -> Option<Value> {
+fn value(node: &Node) -> Option<Value> {
     match &node.body {
         Body::Scalar { text, plain: true } => older(text),
         Body::Scalar { text, .. } => Some(Value::String(text.clone())),

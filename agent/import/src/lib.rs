@@ -39,6 +39,7 @@ mod volumes;
 pub use credentials::Credentials;
 pub use finding::Finding;
 pub use offer::cluster_name;
+pub use settle::KUBEADM_FLAGS;
 pub use talos::talos;
 
 use std::collections::BTreeMap;

@@ -1,13 +1,12 @@
 //! `KubeProxyConfiguration`.
 
-use machine_config::Fault;
 use machine_config::checks::unknown_to_proxy;
 use machine_config::syntax::{Body, Node, Path};
 
 use super::account::Account;
 use super::draft::at;
 use super::input::Item;
-use super::kubelet::value;
+use super::kubelet::pass_on;
 use super::ranges;
 
 /// Fields that say what every kube-proxy is told anyway.
@@ -76,13 +75,7 @@ fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
     if same || is_unset(shown, &item.node) {
         return;
     }
-    match value(&item.node) {
-        Some(value) => account.draft.try_set(to.clone(), value, item.origin),
-        None => {
-            let fault = Fault::new("holds a number that JSON has no form for");
-            account.refuse(&item.origin, fault.hint("quote it"));
-        }
-    }
+    pass_on(item, to, account);
 }
 
 /// What kube-proxy reads as not written: kubeadm prints fields in that form.

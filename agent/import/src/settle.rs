@@ -19,16 +19,19 @@ pub(super) struct Asked {
     pub(super) flags: &'static [&'static str],
 }
 
+/// The flags that say what kubeadm's documents may lack.
+pub const KUBEADM_FLAGS: [&str; 6] = [
+    "--hostname",
+    "--name",
+    "--endpoint",
+    "--kubernetes-version",
+    "--image",
+    "--pod-subnet",
+];
+
 /// The same of kubeadm's documents.
 pub(super) const KUBEADM: Asked = Asked {
-    flags: &[
-        "--hostname",
-        "--name",
-        "--endpoint",
-        "--kubernetes-version",
-        "--image",
-        "--pod-subnet",
-    ],
+    flags: &KUBEADM_FLAGS,
     needed: &[
         (
             "machine.role",

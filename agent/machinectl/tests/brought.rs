@@ -5,7 +5,8 @@
     reason = "a test says what fails by failing"
 )]
 
-use assert_cmd::Command;
+mod common;
+
 use tempfile::TempDir;
 
 fn home() -> TempDir {
@@ -19,16 +20,7 @@ fn home() -> TempDir {
 
 /// Runs it and gives exit code, standard output and standard error.
 fn run(home: &TempDir, args: &str) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_machinectl"))
-        .env_clear()
-        .env("HOME", home.path())
-        .current_dir(home.path())
-        .args(args.split_whitespace())
-        .output()
-        .unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let code = output.status.code().unwrap();
-    (code, text(&output.stdout), text(&output.stderr))
+    common::ran(common::at_home(home.path()).args(args.split_whitespace()))
 }
 
 fn good(home: &TempDir, args: &str) -> (String, String) {

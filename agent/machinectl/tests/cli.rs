@@ -6,32 +6,17 @@
     reason = "a test says what fails by failing"
 )]
 
+mod common;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use assert_cmd::Command;
 use tempfile::TempDir;
 
-/// A command with its own home and contexts file.
-fn machinectl(home: &TempDir) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_machinectl"));
-    command
-        .env_clear()
-        .env("HOME", home.path())
-        .env("USER", "ann")
-        .current_dir(home.path());
-    command
-}
-
 /// Runs it and gives exit code, standard output and standard error.
 fn run(home: &TempDir, args: &[&str]) -> (i32, String, String) {
-    let output = machinectl(home).args(args).output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    (
-        output.status.code().unwrap(),
-        text(&output.stdout),
-        text(&output.stderr),
-    )
+    common::ran(common::at_home(home.path()).args(args))
 }
 
 fn good(home: &TempDir, args: &[&str]) -> String {

@@ -6,25 +6,13 @@
     reason = "a test says what fails by failing"
 )]
 
+mod common;
+
 use std::path::Path;
-use std::process::Command;
 
 /// Runs it in a folder of its own; gives exit code, standard output and standard error.
 fn run(home: &Path, line: &str) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_machinectl"))
-        .args(line.split_whitespace())
-        .env_clear()
-        .env("HOME", home)
-        .env("USER", "ann")
-        .current_dir(home)
-        .output()
-        .unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    (
-        output.status.code().unwrap(),
-        text(output.stdout),
-        text(output.stderr),
-    )
+    common::ran(common::at_home(home).args(line.split_whitespace()))
 }
 
 /// What it said, where it worked.

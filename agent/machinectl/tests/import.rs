@@ -5,9 +5,10 @@
     reason = "a test says what fails by failing"
 )]
 
+mod common;
+
 use std::os::unix::fs::PermissionsExt;
 
-use assert_cmd::Command;
 use tempfile::TempDir;
 
 const CLUSTER: &str = "apiVersion: kubeadm.k8s.io/v1beta3
@@ -49,17 +50,11 @@ fn home() -> TempDir {
 
 /// Runs it and gives exit code, standard output and standard error.
 fn run(home: &TempDir, args: &str, input: &str) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_machinectl"))
-        .env_clear()
-        .env("HOME", home.path())
-        .current_dir(home.path())
-        .args(args.split_whitespace())
-        .write_stdin(input)
-        .output()
-        .unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let code = output.status.code().unwrap();
-    (code, text(&output.stdout), text(&output.stderr))
+    common::ran(
+        common::at_home(home.path())
+            .args(args.split_whitespace())
+            .write_stdin(input),
+    )
 }
 
 fn good(home: &TempDir, args: &str) -> (String, String) {

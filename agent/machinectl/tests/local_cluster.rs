@@ -6,6 +6,7 @@
     reason = "a test says what fails by failing"
 )]
 
+mod common;
 mod fake;
 
 use std::path::{Path, PathBuf};
@@ -103,20 +104,7 @@ fn running(argument: &Path) -> Child {
 }
 
 fn run(home: &Path, line: &str) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_machinectl"))
-        .env_clear()
-        .env("HOME", home)
-        .env("PATH", home)
-        .current_dir(home)
-        .args(line.split(' '))
-        .output()
-        .unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    (
-        output.status.code().unwrap(),
-        text(&output.stdout),
-        text(&output.stderr),
-    )
+    common::ran(common::at_home(home).args(line.split(' ')))
 }
 
 #[test]

@@ -6,12 +6,12 @@
     reason = "a test says what fails by failing"
 )]
 
+mod common;
 mod fake;
 
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use fake::{Manner, Seen, start_as};
 use machine_config::{ClusterSecrets, Scrubber};
@@ -118,19 +118,7 @@ impl Desk {
 }
 
 fn run(home: &Path, line: &str) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_machinectl"))
-        .env_clear()
-        .env("HOME", home)
-        .env("USER", "ann")
-        // No other kubectl may be found: it would ask somebody.
-        .env("PATH", home)
-        .current_dir(home)
-        .args(line.split(' '))
-        .output()
-        .unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let code = output.status.code().unwrap();
-    (code, text(&output.stdout), text(&output.stderr))
+    common::ran(common::at_home(home).args(line.split(' ')))
 }
 
 fn text<'a>(texts: &'a [(String, String)], end: &str) -> &'a str {

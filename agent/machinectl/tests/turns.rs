@@ -7,10 +7,10 @@
     reason = "a test says what fails by failing; it uses a part of the fake machine"
 )]
 
+mod common;
 mod fake;
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use fake::{Manner, Mood, Seen, start_as};
@@ -68,19 +68,7 @@ impl Desk {
 }
 
 fn run(home: &Path, args: &[&str]) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_machinectl"))
-        .env_clear()
-        .env("HOME", home)
-        .current_dir(home)
-        .args(args)
-        .output()
-        .unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    (
-        output.status.code().unwrap(),
-        text(&output.stdout),
-        text(&output.stderr),
-    )
+    common::ran(common::at_home(home).args(args))
 }
 
 /// The words of a table's rows.

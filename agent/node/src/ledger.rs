@@ -384,6 +384,39 @@ fn told(error: &LedgerError) -> String {
     }
 }
 
+/// One file of what is remembered; none where it is not there.
+fn read<T: serde::de::DeserializeOwned>(
+    directory: &Path,
+    file: &str,
+) -> Result<Option<T>, LedgerError> {
+    let path = directory.join(file);
+    match std::fs::read(&path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map_err(|e| io("understand", &path)(e.into()))
+            .map(Some),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(io("read", &path)(e)),
+    }
+}
+
+/// The same of one that must have the version that this agent knows.
+fn read_known<T: serde::de::DeserializeOwned>(
+    directory: &Path,
+    file: &str,
+    (known, version): (u32, fn(&T) -> u32),
+) -> Result<Option<T>, LedgerError> {
+    let kept = read(directory, file)?;
+    match kept.as_ref().map(version) {
+        Some(other) if other != known => {
+            let why = format!("its version is {other}, this agent knows {known}");
+            Err(io("understand", &directory.join(file))(
+                std::io::Error::other(why),
+            ))
+        }
+        _ => Ok(kept),
+    }
+}
+
 /// One file of what is remembered, as a whole.
 fn write(directory: &Path, file: &str, kept: &impl serde::Serialize) -> Result<(), LedgerError> {
     let path = directory.join(file);

@@ -10,8 +10,8 @@ use hyper_util::rt::TokioIo;
 use machine_node::journal::Journal;
 use machine_node::ledger::Ledger;
 use machine_node::orders::Orders;
-use machine_node::sources::fetch::Anybody;
 pub(crate) use machine_node::testing::cluster::*;
+use machine_pki::AnyCertificate;
 use machine_pki::Issued;
 use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
@@ -120,7 +120,7 @@ pub(crate) fn tls(certificate: Option<&Issued>) -> TlsConnector {
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody {
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate {
             algorithms: provider.signature_verification_algorithms,
             pin: None,
         }));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use machine_plan::order::{EtcdOrder, EtcdVerb, Source};
 
-use super::{LedgerError, Now, io};
+use super::{LedgerError, Now};
 use crate::durable;
 
 const FILE: &str = "etcd.order";
@@ -14,21 +14,7 @@ const FILE: &str = "etcd.order";
 const SNAPSHOT: &str = "etcd-snapshot-";
 
 pub(super) fn read(directory: &Path) -> Result<Option<EtcdOrder>, LedgerError> {
-    let path = directory.join(FILE);
-    let bytes = match std::fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(io("read", &path)(e)),
-    };
-    let read = serde_json::from_slice::<EtcdOrder>(&bytes).map_err(std::io::Error::from);
-    let read = read.and_then(|order| match order.version {
-        EtcdOrder::VERSION => Ok(order),
-        other => Err(std::io::Error::other(format!(
-            "its version is {other}, this agent knows {}",
-            EtcdOrder::VERSION
-        ))),
-    });
-    read.map(Some).map_err(io("understand", &path))
+    super::read_known(directory, FILE, (EtcdOrder::VERSION, |kept| kept.version))
 }
 
 pub(super) fn order(

@@ -12,21 +12,7 @@ use crate::durable;
 const FILE: &str = "etcd.membership";
 
 pub(super) fn read(directory: &Path) -> Result<Option<Membership>, LedgerError> {
-    let path = directory.join(FILE);
-    let bytes = match std::fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(io("read", &path)(e)),
-    };
-    let read = serde_json::from_slice::<Membership>(&bytes).map_err(std::io::Error::from);
-    let read = read.and_then(|kept| match kept.version {
-        Membership::VERSION => Ok(kept),
-        other => Err(std::io::Error::other(format!(
-            "its version is {other}, this agent knows {}",
-            Membership::VERSION
-        ))),
-    });
-    read.map(Some).map_err(io("understand", &path))
+    super::read_known(directory, FILE, (Membership::VERSION, |kept| kept.version))
 }
 
 pub(super) fn keep(directory: &Path, membership: &Membership) -> Result<(), LedgerError> {

@@ -97,14 +97,7 @@ pub(super) fn bootstrapping(directory: &Path) -> bool {
 }
 
 pub(super) fn read(directory: &Path) -> Result<Option<BootstrapOrder>, LedgerError> {
-    let path = directory.join(FILE);
-    match std::fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|e| io("understand", &path)(e.into())),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(io("read", &path)(e)),
-    }
+    super::read(directory, FILE)
 }
 
 fn write(directory: &Path, order: &BootstrapOrder) -> Result<(), LedgerError> {

@@ -10,11 +10,10 @@ use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use http::{Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use machine_pki::Secret;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use machine_pki::{AnyCertificate, Secret};
+use rustls::ClientConfig;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::ServerName;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -150,63 +149,12 @@ fn config(pin: Option<&str>) -> anyhow::Result<ClientConfig> {
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody {
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate {
             algorithms,
             pin: pin.map(str::to_ascii_lowercase),
         }))
         .with_no_client_auth();
     Ok(config)
-}
-
-/// Takes any certificate, of whom has its key; or that of one key alone.
-#[derive(Debug)]
-pub struct Anybody {
-    /// What a handshake may be signed with.
-    pub algorithms: WebPkiSupportedAlgorithms,
-    /// Its SHA-256.
-    pub pin: Option<String>,
-}
-
-impl ServerCertVerifier for Anybody {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let facts = machine_pki::inspect_der(end_entity);
-        let found = facts.map_or_else(|_| String::new(), |facts| facts.spki_sha256);
-        match &self.pin {
-            Some(pin) if *pin != found => Err(rustls::Error::General(format!(
-                "its key has SHA-256 {found}, not the {pin} of machined.config.pin="
-            ))),
-            _ => Ok(ServerCertVerified::assertion()),
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }
 
 #[cfg(test)]

@@ -75,17 +75,6 @@ pub(super) fn wanted(
     })
 }
 
-/// Words that a config may lack.
-const MISSING: [&str; 7] = [
-    "--role",
-    "--hostname",
-    "--name",
-    "--endpoint",
-    "--kubernetes-version",
-    "--image",
-    "--pod-subnet",
-];
-
 /// The words that the problems ask for; none where those are not all.
 pub(super) fn asked(refused: &Refused, args: &KubeadmArgs, others: &Folder) -> Option<Vec<String>> {
     let mut asked = Vec::new();
@@ -95,7 +84,8 @@ pub(super) fn asked(refused: &Refused, args: &KubeadmArgs, others: &Folder) -> O
             let mut words = hint.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
             words.any(|word| word == flag)
         };
-        let flag = MISSING.into_iter().find(|flag| said(flag))?;
+        let mut flags = ["--role"].into_iter().chain(machine_import::KUBEADM_FLAGS);
+        let flag = flags.find(|flag| said(flag))?;
         let value = match flag {
             "--role" => "controlplane".to_owned(),
             "--hostname" if refused.membership.role == Some(Role::Worker) => others.free("w"),
