@@ -100,6 +100,39 @@ pub async fn run() -> anyhow::Result<()> {
         }
     }
 
+    let begun = Begun {
+        ledger,
+        board,
+        audit,
+        watchdog,
+        raised,
+        listener,
+    };
+    Box::pin(configured(begun, stop)).await
+}
+
+/// What is there before there is a config.
+struct Begun {
+    ledger: Arc<Ledger>,
+    board: Arc<Board>,
+    audit: Audit,
+    watchdog: Watchdog,
+    raised: Option<Raised>,
+    /// That of maintenance, if there was one.
+    listener: Option<Arc<TcpListener>>,
+}
+
+/// The loop, the machine API and what wakes them, until `stop`.
+async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()> {
+    let Begun {
+        ledger,
+        board,
+        audit,
+        watchdog,
+        raised,
+        listener,
+    } = begun;
+    let state = Path::new(STATE);
     let entry = ledger
         .current()
         .context("the ledger lost the config it has just accepted")?;

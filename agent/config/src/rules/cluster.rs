@@ -1,22 +1,18 @@
 //! What all machines of the cluster share.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::args::{self, Program};
-use super::{
-    backup, duration, etcd, manifests, program_files, proxy, runtime, subnets, virtual_ip, volumes,
-};
-use crate::document::{ClusterSection, NetworkAddonKind, VolumeSection};
+use super::{backup, components, duration, etcd, manifests, proxy, runtime, subnets, virtual_ip};
+use crate::document::{ClusterSection, NetworkAddonKind};
 use crate::path::Path;
 use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{
     Arg, Component, ComponentSource, Endpoint, EtcdBackup, EtcdRunAs, KubernetesVersion,
-    NetworkAddon, PROGRAM_FILES, Proxy, VirtualIp, check_label,
+    NetworkAddon, Proxy, VirtualIp, check_label,
 };
 
 /// The judged section; what could not be made sense of is none or left out.
@@ -75,89 +71,23 @@ pub(super) fn judge(
         &api_at.key("timeoutForControlPlane"),
         report,
     );
-    let mut api_server = component(
-        api.extra_args,
-        (api.extra_volumes, &api.files),
-        Program::ApiServer,
-        &api_at,
+    let api_server = components::api_server(api, &api_at, version, report);
+    let controller_manager = components::controller_manager(
+        section.controller_manager,
+        &at.key("controllerManager"),
         version,
         report,
     );
-    api_server.cert_sans = report.parse_all(&api_at.key("certSANs"), &api.cert_sans);
-    let authentication = program_files::without_anonymous(
-        &api_server.extra_args,
-        api.authentication_configuration,
-        &api_at,
-        version,
-        report,
-    );
-    let typed = vec![
-        (&program_files::AUDIT, api.audit_policy),
-        (&program_files::ADMISSION, api.admission_configuration),
-        (&program_files::AUTHENTICATION, authentication),
-        (
-            &program_files::AUTHORIZATION,
-            api.authorization_configuration,
-        ),
-        (&program_files::TRACING, api.tracing_configuration),
-    ];
-    program_files::judge(
-        &mut api_server,
-        (api.files, typed),
-        &api_at,
-        version,
-        report,
-    );
-    let (manager, manager_at) = (section.controller_manager, at.key("controllerManager"));
-    let mut controller_manager = component(
-        manager.extra_args,
-        (manager.extra_volumes, &manager.files),
-        Program::ControllerManager,
-        &manager_at,
-        version,
-        report,
-    );
-    let files = (manager.files, Vec::new());
-    program_files::judge(&mut controller_manager, files, &manager_at, version, report);
-    let (own, own_at) = (section.scheduler, at.key("scheduler"));
-    let mut scheduler = component(
-        own.extra_args,
-        (own.extra_volumes, &own.files),
-        Program::Scheduler,
-        &own_at,
-        version,
-        report,
-    );
-    let files = (own.files, vec![(&program_files::SCHEDULER, own.config)]);
-    program_files::judge(&mut scheduler, files, &own_at, version, report);
+    let scheduler = components::scheduler(section.scheduler, &at.key("scheduler"), version, report);
     let etcd_at = at.key("etcd");
     let member = section.etcd;
     let external_etcd = etcd::external(&member, &etcd_at, report);
     let etcd_members = etcd::members(&member, &etcd_at, report);
     let etcd_run_as = etcd::run_as(&member, &etcd_at, report);
     let etcd_backup = backup::judge(member.backup, &etcd_at.key("backup"), report);
-    let mut etcd_component = component(
-        member.extra_args,
-        (member.extra_volumes, &BTreeMap::new()),
-        Program::Etcd,
-        &etcd_at,
-        version,
-        report,
-    );
-    etcd::metrics(
-        &etcd_component.extra_args,
-        &etcd_at.key("extraArgs"),
-        report,
-    );
-    etcd::timers(
-        &etcd_component.extra_args,
-        &etcd_at.key("extraArgs"),
-        report,
-    );
-    etcd_component.server_cert_sans =
-        report.parse_all(&etcd_at.key("serverCertSANs"), &member.server_cert_sans);
-    etcd_component.peer_cert_sans =
-        report.parse_all(&etcd_at.key("peerCertSANs"), &member.peer_cert_sans);
+    let args = (member.extra_args, member.extra_volumes);
+    let sans = (&member.server_cert_sans[..], &member.peer_cert_sans[..]);
+    let etcd_component = components::member(args, sans, &etcd_at, version, report);
 
     let built_in = matches!(section.network_addon.kind, NetworkAddonKind::Bridge);
     let (pod_subnets, service_subnets) = subnets::judge(
@@ -167,18 +97,7 @@ pub(super) fn judge(
         version,
         report,
     );
-    let component_source = if section.image == "embedded" {
-        Some(ComponentSource::Embedded)
-    } else {
-        let prefix = section.image.trim_end_matches('/').to_owned();
-        match runtime::registry_prefix(&prefix) {
-            Ok(()) => Some(ComponentSource::Registry(prefix)),
-            Err(fault) => {
-                report.value(&at.key("image"), fault);
-                None
-            }
-        }
-    };
+    let component_source = component_source(&section.image, &at.key("image"), report);
     // A registry has the same from 1.37 on.
     let ours =
         component_source == Some(ComponentSource::Embedded) || etcd_run_as == EtcdRunAs::Unit;
@@ -226,6 +145,17 @@ pub(super) fn judge(
         component_source,
         allow_scheduling_on_control_planes: section.allow_scheduling_on_control_planes,
     }
+}
+
+fn component_source(image: &str, at: &Path, report: &mut Report<'_>) -> Option<ComponentSource> {
+    if image == "embedded" {
+        return Some(ComponentSource::Embedded);
+    }
+    let prefix = image.trim_end_matches('/');
+    let judged = runtime::registry_prefix(prefix).map_err(|fault| report.value(at, fault));
+    judged
+        .ok()
+        .map(|()| ComponentSource::Registry(prefix.to_owned()))
 }
 
 /// kubeadm's default.
@@ -303,38 +233,4 @@ fn subnets_are_given(args: &[Arg], at: &Path, report: &mut Report<'_>) {
             report.value(&at.index(index).key("value"), fault.hint(hint));
         }
     }
-}
-
-fn component(
-    args: Vec<crate::document::ArgSection>,
-    (volumes, files): (Vec<VolumeSection>, &BTreeMap<String, String>),
-    program: Program,
-    at: &Path,
-    version: Option<KubernetesVersion>,
-    report: &mut Report<'_>,
-) -> Component {
-    let args_at = at.key("extraArgs");
-    let component = Component {
-        extra_args: args::judge(args, program, &args_at, version, report),
-        extra_volumes: volumes::judge(volumes, program, &at.key("extraVolumes"), report),
-        ..Component::default()
-    };
-    let inside = |path: &std::path::Path| {
-        let mut volumes = component.extra_volumes.iter();
-        // etcd may be a unit, which sees the machine's own.
-        volumes.any(|volume| path.starts_with(&volume.mount_path))
-            || program == Program::Etcd && path.starts_with("/var")
-            || files
-                .keys()
-                .any(|name| path == std::path::Path::new(PROGRAM_FILES).join(name))
-    };
-    let hint = "put its text into files beside it, and name /etc/kubernetes/files/NAME";
-    args::files(
-        &component.extra_args,
-        program,
-        &args_at,
-        (inside, hint),
-        report,
-    );
-    component
 }

@@ -4,6 +4,7 @@ mod args;
 mod backup;
 mod cluster;
 mod collisions;
+mod components;
 mod containerd;
 mod duration;
 mod embedded;

@@ -2,6 +2,7 @@
 
 pub(super) mod checks;
 mod config;
+mod context;
 mod patches;
 mod prometheus;
 

@@ -10,15 +10,13 @@ use machine_config::{
 };
 use machine_pki::Secret;
 
+use super::context::{self, NewContext};
 use super::patches::patches;
 use super::{checks, cluster_secrets, told};
 use crate::args::GenConfigArgs;
 use crate::command;
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::files::{self, Access};
-use crate::identity;
-use crate::session;
 use crate::target::{Node, Target};
 
 /// The machines that are named.
@@ -156,12 +154,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         );
     }
     let nodes = nodes(args)?;
-    let mut known = nodes.known.clone();
-    let at: Vec<_> = known
-        .iter()
-        .map(|node| format!("{}={}", node.name, node.address))
-        .collect();
-    let at = at.join(",");
+    let known = nodes.known.clone();
     let addresses = nodes.addresses.clone();
     if nodes
         .described
@@ -182,19 +175,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         true => None,
         false => checks::like(&folder, &secrets),
     };
-    if args.endpoint.is_none() && args.virtual_ip.is_none() && like.is_none() {
-        return Err(Failure::usage("where everyone reaches the Kubernetes API is not said")
-            .next("--endpoint HOST, or --virtual-ip ADDRESS for one that control planes hold by turns"));
-    }
-    let endpoint = endpoint(args.endpoint.as_ref());
-    checks::endpoint(&endpoint, &addresses);
-    let address = endpoint.parse::<Endpoint>().is_ok_and(|e| e.ip().is_some());
-    if args.control_planes.len() > 1 && args.virtual_ip.is_none() && address {
-        crate::tell!(
-            "warning: the endpoint has to lead to a control plane that runs: {endpoint} should be a \
-             load balancer's; or let them hold an address by turns, --virtual-ip ADDRESS"
-        );
-    }
+    check_endpoint(args, like.is_some(), &addresses)?;
     let members = match args.etcd_endpoints.len() + nodes.etcd_members.len() {
         // Of a cluster that grows only some of its machines are here.
         0 if text.is_none() => 0,
@@ -233,33 +214,10 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
                 .next("name only the machines that are new; --force makes all of these anew, and keeps the old files"));
         }
     }
-    let (mut contexts, mut before_it) = (None, None);
-    if !args.no_context {
-        let mut all = session::contexts_to_change()?;
-        let before = all.find(&args.name).cloned();
-        let before = before.filter(|c| c.ca.trim() == secrets.machine_ca.certificate.trim());
-        // Machines that the context knows already stay in it.
-        for node in before.iter().flat_map(|c| &c.nodes) {
-            if known.iter().all(|new| new.name != node.name) {
-                known.push(node.clone());
-            }
-        }
-        let new = before.is_none() || args.force;
-        let context = match before {
-            // More machines are no reason to become somebody else, nor to look elsewhere.
-            Some(context) if !new => Context {
-                nodes: known,
-                ..context
-            },
-            _ => identity::new_context(&args.name, known, &secrets, &identity::Client::admin())?,
-        };
-        all.add(context, args.force)?;
-        if new || all.current().is_none() {
-            before_it = all.current().map(str::to_owned);
-            all.make_current(&args.name)?;
-        }
-        contexts = Some(all);
-    }
+    let context = match args.no_context {
+        true => None,
+        false => Some(NewContext::of(args, known.clone(), &secrets)?),
+    };
     files::folder(&folder, Access::Owner)?;
     if let Some(text) = text {
         files::write_new(&kept, text.expose().as_bytes(), Access::Owner, false)?;
@@ -275,40 +233,37 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         files::write(&path, stream.expose().as_bytes(), Access::Owner)?;
         crate::tell!("wrote {} ({})", path.display(), node.role);
     }
-    if let Some(contexts) = contexts {
-        contexts.save()?;
-        crate::tell!(
-            "wrote context {} to {}",
-            args.name,
-            contexts.path().display()
-        );
-        if let Some(before) = before_it.filter(|before| *before != args.name) {
-            let back = command!("machinectl context use {}", before);
-            crate::tell!(
-                "{} is the current context now; it was {before}: {back}",
-                args.name
-            );
-        }
-    }
-    if args.no_context {
-        let secrets = args.secrets.as_ref().unwrap_or(&kept);
-        let named = match &*at {
-            "" => "NAME=ADDRESS",
-            at => at,
-        };
-        let add = command!(
-            "machinectl context add {} --secrets {} -n {}",
-            args.name,
-            secrets.display(),
-            named
-        );
-        crate::tell!("to reach the machines: {add}");
+    match context {
+        Some(context) => context.save(&args.name)?,
+        None => context::tell_how(args, &known, &kept),
     }
     summary(
         &folder,
         &documents,
         like.as_ref().map(|(path, _)| path.as_path()),
     )
+}
+
+/// `like`: whether a config in the folder says it.
+fn check_endpoint(
+    args: &GenConfigArgs,
+    like: bool,
+    addresses: &[(String, Role, IpAddr)],
+) -> Result<(), Failure> {
+    if args.endpoint.is_none() && args.virtual_ip.is_none() && !like {
+        return Err(Failure::usage("where everyone reaches the Kubernetes API is not said")
+            .next("--endpoint HOST, or --virtual-ip ADDRESS for one that control planes hold by turns"));
+    }
+    let endpoint = endpoint(args.endpoint.as_ref());
+    checks::endpoint(&endpoint, addresses);
+    let address = endpoint.parse::<Endpoint>().is_ok_and(|e| e.ip().is_some());
+    if args.control_planes.len() > 1 && args.virtual_ip.is_none() && address {
+        crate::tell!(
+            "warning: the endpoint has to lead to a control plane that runs: {endpoint} should be a \
+             load balancer's; or let them hold an address by turns, --virtual-ip ADDRESS"
+        );
+    }
+    Ok(())
 }
 
 /// What was decided, for whoever said little, and the next step.
