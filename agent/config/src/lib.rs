@@ -11,10 +11,11 @@
 
 mod agreement;
 mod bundle;
-mod called;
 pub mod checks;
 mod document;
 mod extras;
+pub mod foreign_files;
+mod foreign_names;
 pub mod generate;
 mod machine;
 pub mod medium;
@@ -31,13 +32,12 @@ mod scalar;
 mod schema;
 mod scrubber;
 mod secrets;
-pub mod strangers;
 mod stream;
 mod structure;
 mod suggest;
 pub mod syntax;
-mod typed;
 pub mod types;
+mod typography;
 mod warnings;
 mod write;
 mod yaml;

@@ -1,10 +1,10 @@
 //! The documents of one input: which kinds there are, and that each is there once.
 
 use crate::document::{API_VERSION, CLUSTER_SECRETS, MACHINE_CONFIG};
+use crate::foreign_files;
 use crate::path::quote;
 use crate::problem::{Fault, Problem, Problems};
 use crate::report::Report;
-use crate::strangers;
 use crate::suggest::nearest;
 use crate::yaml::{self, Body, Node};
 
@@ -41,7 +41,7 @@ impl Stream {
             let hint = format!("start with apiVersion: {API_VERSION}");
             return self.problem(&node, Fault::new(message).hint(hint));
         }
-        if let Some(fault) = strangers::of(&node) {
+        if let Some(fault) = foreign_files::of(&node) {
             // Of several documents of one tool's the first says enough.
             let known = self.problems.iter().any(|one| one.message == fault.message);
             if !known {

@@ -13,14 +13,14 @@ use std::ops::Range;
 use placeholder::placeholder;
 use serde_json::{Map, Value, json};
 
-use crate::called;
+use crate::foreign_names;
 use crate::path::Path;
 use crate::problem::Fault;
 use crate::report::Report;
 use crate::scalar::plain;
 use crate::schema::{PAIR_IS, definitions, resolve, words};
 use crate::suggest::{nearest, place_of};
-use crate::typed;
+use crate::typography;
 use crate::yaml::{Body, Key, Node, Place};
 
 /// How many entries a list or map of the format may have.
@@ -88,7 +88,7 @@ impl Walk<'_, '_> {
     }
 
     fn wrong(&mut self, node: &Node, path: &Path, wanted: &str, hint: &str) {
-        if let Some(fault) = node.text().and_then(typed::fault) {
+        if let Some(fault) = node.text().and_then(typography::fault) {
             return self.report.broken(node.place, path, fault);
         }
         let message = format!("must be {wanted}, but is {}", node.describe());
@@ -216,7 +216,7 @@ impl Walk<'_, '_> {
         let near = near.map(str::to_owned);
         let hint = if key == "<<" {
             "merge keys are not read; write the values out".to_owned()
-        } else if let Some(instead) = called::instead(key, &path.to_string()) {
+        } else if let Some(instead) = foreign_names::instead(key, &path.to_string()) {
             instead.to_owned()
         } else if let Some(near) = &near {
             format!("did you mean {near}?")
@@ -226,7 +226,7 @@ impl Walk<'_, '_> {
             format!("known here: {}", names().collect::<Vec<_>>().join(", "))
         };
         let path = self.shown(key, path);
-        let fault = typed::fault(key);
+        let fault = typography::fault(key);
         let fault = fault.unwrap_or_else(|| Fault::new("is not a known field").hint(hint));
         self.report.push(place, &path, fault);
         near
@@ -302,7 +302,7 @@ impl Walk<'_, '_> {
     fn text(&mut self, node: &Node, path: &Path) -> Option<String> {
         match node.text() {
             Some(text) if !node.is_nothing() => {
-                if let Some(fault) = typed::fault(text) {
+                if let Some(fault) = typography::fault(text) {
                     self.report.later(path, fault);
                 }
                 Some(text.to_owned())
@@ -319,8 +319,8 @@ impl Walk<'_, '_> {
     fn free(&mut self, node: &Node, path: &Path) -> Option<Value> {
         match &node.body {
             Body::Refused => None,
-            Body::Scalar { text, .. } if typed::fault(text).is_some() => {
-                if let Some(fault) = typed::fault(text) {
+            Body::Scalar { text, .. } if typography::fault(text).is_some() => {
+                if let Some(fault) = typography::fault(text) {
                     self.report.later(path, fault);
                 }
                 Some(Value::String(text.clone()))

@@ -15,7 +15,7 @@ pub use node::{Body, Key, Node, Place};
 
 use crate::path::Path;
 use crate::problem::Problem;
-use crate::typed;
+use crate::typography;
 
 /// How deep a document may be nested. Real ones stay below 12.
 pub(crate) const DEEPEST: usize = 64;
@@ -297,7 +297,7 @@ impl Builder<'_> {
         let line = numbered(place.line - 1);
         let mut blank = line.chars().take_while(|c| c.is_whitespace());
         let said = |which: &str, line| {
-            typed::fault(line).map(|fault| format!("the line {which}{}", fault.message))
+            typography::fault(line).map(|fault| format!("the line {which}{}", fault.message))
         };
         // A key whose colon is none goes on in the next line.
         let above = || said("above ", numbered(place.line.checked_sub(2)?));

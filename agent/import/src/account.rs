@@ -10,8 +10,8 @@ use super::credentials::Credentials;
 use super::draft::{Draft, at};
 use super::finding::Finding;
 use super::input::{Item, Origin, Section};
-use super::settle::Asked;
-use super::{Imported, Membership, Refused, offer};
+use super::validation::Asked;
+use super::{Imported, Membership, Refused, suggestions};
 
 /// The config in the making, what is not in it, and what is wrong.
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Account {
         self.problems.dedup();
         Refused {
             membership: self.membership(),
-            pod_subnet: offer::pods(&self.draft),
+            pod_subnet: suggestions::pods(&self.draft),
             problems: self.problems,
         }
     }
@@ -85,7 +85,7 @@ impl Account {
         let cluster = self.draft.text(&["cluster", "name"]);
         let roles = [Role::ControlPlane, Role::Worker];
         Membership {
-            cluster: cluster.and_then(offer::cluster_name),
+            cluster: cluster.and_then(suggestions::cluster_name),
             role: roles.into_iter().find(|known| role == Some(known.as_str())),
             joins: self.joins,
             external_etcd: self.draft.has(&at(&["cluster", "etcd", "external"])),

@@ -1,7 +1,7 @@
 //! The documents of all inputs: which kinds there are, and that each is there once.
 
 use machine_config::syntax::{self, Body, Node, Path, Place, nearest, quote};
-use machine_config::{Fault, Problem, strangers};
+use machine_config::{Fault, Problem, foreign_files};
 
 use super::account::Account;
 use super::draft::at;
@@ -197,13 +197,13 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
     }
     let whole = written(file, "", Path::root(), node.place);
     // What is kubeadm's, or of programs that it configures, is known better below.
-    let stranger = strangers::of(&node).filter(|fault| !fault.message.contains("kube"));
+    let stranger = foreign_files::of(&node).filter(|fault| !fault.message.contains("kube"));
     if let Some(mut fault) = stranger {
         if holds_kubeadms(&node) {
             fault.hint =
                 Some("save the content of its write_files as a file, and import that".to_owned());
         }
-        return match fault.message == strangers::OBJECT {
+        return match fault.message == foreign_files::OBJECT {
             true => documents.1.push((whole, fault)),
             false => account.refuse(&whole, fault),
         };

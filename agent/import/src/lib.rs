@@ -19,28 +19,28 @@ mod draft;
 mod etcd;
 mod files;
 mod finding;
+mod init_or_join;
 mod input;
 mod kubelet;
 mod like;
 mod lists;
 mod misplaced;
 mod node;
-mod offer;
 mod programs;
 mod proxy;
 mod ranges;
 mod resolvers;
-mod settle;
+mod suggestions;
 mod taints;
 mod talos;
-mod turn;
+mod validation;
 mod volumes;
 
 pub use credentials::Credentials;
 pub use finding::Finding;
-pub use offer::cluster_name;
-pub use settle::KUBEADM_FLAGS;
+pub use suggestions::cluster_name;
 pub use talos::talos;
+pub use validation::KUBEADM_FLAGS;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -190,7 +190,7 @@ pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     }
     said(words, &mut account);
     files::unused(&mut account);
-    account.settle(&settle::KUBEADM)
+    account.settle(&validation::KUBEADM)
 }
 
 /// What only the words say.

@@ -4,7 +4,7 @@ use machine_config::Fault;
 use serde_json::Value;
 
 use super::draft::Draft;
-use super::settle::place_of;
+use super::validation::place_of;
 
 /// How often a draft is judged for the sake of single words, and how long a list may be for that.
 pub(super) const PROBES: usize = 400;

@@ -5,8 +5,8 @@ use machine_config::{Fault, Role};
 use super::Words;
 use super::account::Account;
 use super::draft::at;
+use super::init_or_join::{self, InitOrJoin};
 use super::input::{Item, Origin, Section};
-use super::turn::{self, Turn};
 use super::{cluster, kubelet, taints};
 
 /// How containerd's socket is written.
@@ -38,13 +38,14 @@ pub(super) fn machine(
     (words, has_cluster): (&Words, bool),
     account: &mut Account,
 ) -> bool {
-    let Turn { init, join, joins } = turn::of(init, join, (words, has_cluster), account);
+    let InitOrJoin { init, join, joins } =
+        init_or_join::of(init, join, (words, has_cluster), account);
     let anothers = init
         .as_ref()
-        .is_some_and(|init| turn::is_anothers(init, words));
+        .is_some_and(|init| init_or_join::is_anothers(init, words));
     let role = match (&init, &join) {
         (Some(init), _) => Some((Role::ControlPlane, init.origin.clone())),
-        (None, Some(join)) if turn::controls(join) => {
+        (None, Some(join)) if init_or_join::controls(join) => {
             Some((Role::ControlPlane, join.origin.clone()))
         }
         (None, Some(join)) => Some((Role::Worker, join.origin.clone())),

@@ -32,7 +32,7 @@ use machine_config::syntax::{Body, Node, Writer};
 use super::account::Account;
 use super::draft::at;
 use super::input::{Item, Origin};
-use super::settle::Asked;
+use super::validation::Asked;
 use super::{Imported, Refused, Source, Words, like, said};
 use documents::Parts;
 

@@ -23,9 +23,9 @@ use tower::ServiceExt;
 use crate::context::Context;
 use crate::explain;
 use crate::failure::Failure;
-use crate::noted::{Noted, Notes};
 use crate::target::Target;
 use crate::tls::{self, Names};
+use crate::tls_error::{Noted, Notes};
 
 /// The most that is read of metrics: etcd's have some hundred KiB.
 const LARGEST_TEXT: usize = 8 << 20;

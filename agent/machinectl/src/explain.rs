@@ -13,10 +13,10 @@ use crate::command;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::identity;
-use crate::noted::Notes;
 use crate::target::Target;
 use crate::time;
 use crate::tls;
+use crate::tls_error::Notes;
 
 /// A certificate as PEM, for `machine_pki::inspect`.
 pub fn pem(der: &CertificateDer<'_>) -> String {

@@ -11,10 +11,10 @@ mod commands;
 pub mod context;
 mod dashboard;
 pub mod documents;
-pub mod elsewhere;
 mod encrypted;
 pub mod enrol;
 mod explain;
+pub mod foreign_commands;
 
 pub mod failure;
 mod fetch;
@@ -23,7 +23,6 @@ pub mod fleet;
 pub mod identity;
 pub mod kubeconfig;
 pub mod name;
-mod noted;
 pub mod output;
 pub mod session;
 pub mod slips;
@@ -31,6 +30,7 @@ mod streams;
 pub mod target;
 mod time;
 mod tls;
+mod tls_error;
 pub mod wait;
 
 pub use commands::run;

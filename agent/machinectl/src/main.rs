@@ -4,14 +4,14 @@ use std::process::ExitCode;
 
 use machinectl::args::examples;
 use machinectl::failure::{Failure, Kind};
-use machinectl::{elsewhere, name, session, slips};
+use machinectl::{foreign_commands, name, session, slips};
 
 fn main() -> ExitCode {
     let cli = match examples::parsed(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
             let words = words();
-            let known = elsewhere::known(&error, words.iter().skip(1).cloned());
+            let known = foreign_commands::known(&error, words.iter().skip(1).cloned());
             let known = known.or_else(|| slips::known(&error, &words, session::is_node));
             let Some(failure) = known else { error.exit() };
             return ended(&failure);

@@ -23,8 +23,8 @@ use crate::clock::{self, Raised};
 use crate::fallback::Fallback;
 use crate::identity::Identity;
 use crate::maintenance;
+use crate::network_trial;
 use crate::node_control::NodeControl;
-use crate::proof;
 use crate::reconcile::Reconciler;
 use crate::status::Board;
 use crate::triggers;
@@ -200,7 +200,7 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
         () = triggers::watch_nodes(node, Arc::clone(&ledger), wake.clone()) => {}
         () = identity.keep(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = triggers::poll(wake.clone()) => {}
-        () = proof::watch(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
+        () = network_trial::watch(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = triggers::watch_units(systemd, wake) => {}
     }
     Ok(())

@@ -11,7 +11,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 
-use super::{NodeError, steady};
+use super::{NodeError, stable_address};
 
 /// The kernel's hostname; empty if it is not text.
 pub fn hostname() -> String {
@@ -39,7 +39,8 @@ pub fn look(config: &MachineConfig) -> HostFacts {
     let mut all: Vec<(String, IpNet)> = all.collect();
     // The node's address is that of the default route, unless the document says otherwise.
     let outward = outward();
-    let flags = steady::flags(&std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
+    let flags =
+        stable_address::flags(&std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
     let members = config.etcd_members().into_iter().flatten();
     let named: Vec<_> = config
         .control_planes()
@@ -52,7 +53,7 @@ pub fn look(config: &MachineConfig) -> HostFacts {
         let v4 = net.addr().is_ipv4();
         let leads = outward.contains(&(name.clone(), v4));
         let card = cards.iter().position(|one| one == name);
-        (!leads, !v4, card, steady::rank(net, &flags, &named))
+        (!leads, !v4, card, stable_address::rank(net, &flags, &named))
     });
     let addresses: Vec<IpAddr> = all.iter().map(|(_, net)| net.addr()).collect();
     let node_ip = choose_node_ip(config, &addresses).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));

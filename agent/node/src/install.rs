@@ -23,7 +23,7 @@ use crate::ledger::Acceptance;
 use crate::systemd::Systemd;
 use crate::{Tell, disks, kernel_arguments};
 
-use write::Source;
+use write::InstallSource;
 
 /// What makes partitions for etcd and the state, on every disk of ours.
 const DEFINITIONS: &str = "/usr/lib/repart.d";
@@ -57,14 +57,14 @@ pub enum Progress {
 
 /// Installs this machine, once at a time.
 pub struct Installer {
-    source: Source,
+    source: InstallSource,
     heard: Tell,
     progress: watch::Sender<Progress>,
 }
 
 impl Installer {
     /// With what the medium has.
-    pub fn new(source: Source, heard: Tell) -> Arc<Self> {
+    pub fn new(source: InstallSource, heard: Tell) -> Arc<Self> {
         Arc::new(Self {
             source,
             heard,

@@ -8,7 +8,7 @@ use machine_plan::render::KERNEL_ARGUMENTS;
 use machine_plan::starts::{self, Heard, MARK, Start, What};
 
 use super::boot_loader::esp::{self, Esp, KernelImage};
-use super::{boot_loader, firmware, neighbours};
+use super::{boot_loader, firmware, reachability};
 
 /// Whether the kernel was started with any.
 pub fn added() -> bool {
@@ -51,7 +51,7 @@ pub async fn run() -> anyhow::Result<()> {
     let running = command_line();
     let usr = esp::usr_hash(&running).unwrap_or_default();
     let image = esp::kernel_image(esp.path(), usr)?;
-    put(esp.path(), &image, &wanted, neighbours::gateways().await)
+    put(esp.path(), &image, &wanted, reachability::gateways().await)
 }
 
 /// The same for a disk that a machine is installed on, by the partition of its boot loader.
@@ -63,7 +63,7 @@ pub async fn install(partition: &Path, wanted: &[String]) -> anyhow::Result<()> 
     let Some(image) = esp::kernel_images(esp.path()).pop() else {
         bail!("there is no kernel image beside the boot loader");
     };
-    let heard = neighbours::gateways().await;
+    let heard = reachability::gateways().await;
     put(esp.path(), &image, &wanted.join(" "), heard)
 }
 

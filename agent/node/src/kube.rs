@@ -95,7 +95,7 @@ pub struct Kube {
     client: Mutex<Option<(String, KubeClient)>>,
     watched: Watched<PeerSeen>,
     serving: Watched<ServingRequest>,
-    told: serving::Told,
+    told: serving::SaidRemarks,
 }
 
 impl Kube {

@@ -40,7 +40,6 @@ pub mod ledger;
 mod links;
 mod locked_secrets;
 mod logind;
-pub mod neighbours;
 mod observe;
 pub mod orders;
 pub mod pods;
@@ -48,6 +47,7 @@ pub mod pressure;
 mod probe;
 mod programs;
 mod proxy;
+pub mod reachability;
 pub mod release;
 pub mod reset;
 mod retire;
@@ -55,7 +55,7 @@ pub mod routes;
 
 pub mod signer;
 pub mod sources;
-mod steady;
+mod stable_address;
 pub mod swap;
 pub mod systemd;
 #[cfg(any(test, feature = "testing"))]

@@ -18,7 +18,7 @@ use super::boot_loader::{self, esp::Esp};
 use super::firmware::variable;
 use super::release;
 use super::systemd::Systemd;
-use super::{files, hardware_watchdog, neighbours, note};
+use super::{files, hardware_watchdog, note, reachability};
 use crate::conditions::{Condition, Kind};
 use crate::ledger::{Ledger, Witnesses};
 use crate::time::now_ms;
@@ -313,8 +313,8 @@ pub async fn run() -> anyhow::Result<()> {
     let (kept, why) = loop {
         tokio::time::sleep(LOOK).await;
         let heard = match &ledger {
-            Some(ledger) => neighbours::witnesses(ledger).await,
-            None => neighbours::gateways().await,
+            Some(ledger) => reachability::witnesses(ledger).await,
+            None => reachability::gateways().await,
         };
         let evidence = works(heard).await.evidence(&before);
         match (terms.judge(&evidence, began.elapsed()), evidence) {

@@ -13,7 +13,7 @@ use crate::files::RenderedFile;
 use crate::maintenance_lock::{LockSeen, MaintenanceLock};
 use crate::membership::{MemberId, Membership};
 use crate::observed::{Retire, Route};
-use crate::order::Source;
+use crate::order::RecoverySource;
 use crate::render::{Kept, Leaf, LeftOut, NodeChange};
 
 /// One effect on the machine or its cluster.
@@ -258,7 +258,7 @@ pub enum Action {
         /// By which order; the new cluster's token.
         order: String,
         /// Of what.
-        from: Source,
+        from: RecoverySource,
         /// The member's name.
         name: String,
         /// Where its peers will reach it.

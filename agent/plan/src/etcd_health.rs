@@ -8,7 +8,7 @@ use crate::observed::Probe;
 
 /// What a member says of itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Told {
+pub struct MemberStatus {
     /// etcd's version.
     pub version: String,
     /// Its file's size.
@@ -33,7 +33,7 @@ pub struct MemberSeen {
     /// As listed.
     pub member: Member,
     /// Its own words.
-    pub told: Probe<Told>,
+    pub told: Probe<MemberStatus>,
     /// Raised by it or about it: "NOSPACE", "CORRUPT".
     pub alarms: Vec<String>,
 }
@@ -69,7 +69,7 @@ pub const NOSPACE: &str = "NOSPACE";
 /// Fragmentation, in hundredths, from which a defragmentation is worth its pause.
 pub const FRAGMENTED: u64 = 40;
 
-impl Told {
+impl MemberStatus {
     /// How much of the file holds nothing, in hundredths.
     pub fn fragmentation(&self) -> u64 {
         let idle = self.db_bytes.saturating_sub(self.db_bytes_in_use);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Where the data comes from that a cluster is made of again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Source {
+pub enum RecoverySource {
     /// A snapshot that was sent, with its digest at its end.
     Snapshot {
         /// Hex SHA-256 of the whole file.
@@ -26,7 +26,7 @@ pub enum Source {
 #[serde(rename_all = "kebab-case")]
 pub enum EtcdVerb {
     /// Make a new cluster of old data, with this machine as its only member.
-    Recover(Source),
+    Recover(RecoverySource),
     /// Take this machine's member out of its cluster, and stay out.
     Leave,
     /// Set this machine's data aside, and join anew.

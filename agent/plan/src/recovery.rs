@@ -3,7 +3,7 @@
 use crate::etcd_health::EtcdSeen;
 use crate::membership::{MemberId, quorum, voters};
 use crate::observed::Probe;
-use crate::order::Source;
+use crate::order::RecoverySource;
 
 /// What is known before anything is done.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,18 +40,18 @@ impl Survey {
     }
 
     /// Why nothing may be done, whatever is said; none where it may.
-    pub fn forbidden(&self, from: &Source) -> Option<String> {
+    pub fn forbidden(&self, from: &RecoverySource) -> Option<String> {
         if self.bootstrapping {
             return Some("this machine is making a cluster by order: wait for that".to_owned());
         }
         match (from, &self.data) {
-            (Source::Data, Probe::Absent) => {
+            (RecoverySource::Data, Probe::Absent) => {
                 Some("etcd has no data on this machine: recover from a snapshot".to_owned())
             }
-            (Source::Data, Probe::Unreadable(why)) => {
+            (RecoverySource::Data, Probe::Unreadable(why)) => {
                 Some(format!("cannot tell whether etcd has data here: {why}"))
             }
-            (Source::Aside { order }, _) if !self.aside.contains(order) => Some(format!(
+            (RecoverySource::Aside { order }, _) if !self.aside.contains(order) => Some(format!(
                 "nothing that {order} has set aside is on this machine; there is: {}",
                 self.shown_aside()
             )),
@@ -67,21 +67,21 @@ impl Survey {
     }
 
     /// Why it should not be done: a cluster that lives, or may live again. None where it should.
-    pub fn refused(&self, from: &Source) -> Option<String> {
+    pub fn refused(&self, from: &RecoverySource) -> Option<String> {
         let (all, answer) = voters(&self.etcd.listed());
         let alone = self.others().next().is_none();
         // Who was recovered from the wrong copy serves by now, and is to go back all the same.
-        let goes_back = matches!(from, Source::Aside { .. }) && alone;
+        let goes_back = matches!(from, RecoverySource::Aside { .. }) && alone;
         if self.etcd.read == Probe::Seen(()) && !goes_back {
             let mistake = match from {
-                Source::Snapshot { .. } if alone => {
+                RecoverySource::Snapshot { .. } if alone => {
                     return Some(format!(
                         "etcd serves here, and nothing is lost. To undo a mistake with an older copy, say it again with \
                          --force: what {} has now is set aside, and --from-backup brings it back",
                         self.name
                     ));
                 }
-                Source::Snapshot { .. } => {
+                RecoverySource::Snapshot { .. } => {
                     ". To undo a mistake with an older copy, shut every other member down first"
                 }
                 _ => "",
@@ -120,7 +120,7 @@ impl Survey {
     }
 
     /// What it means, line by line.
-    pub fn explained(&self, from: &Source) -> Vec<String> {
+    pub fn explained(&self, from: &RecoverySource) -> Vec<String> {
         let mut lines = Vec::new();
         for seen in &self.etcd.members {
             let whose = if self.is_own(seen) {
@@ -146,12 +146,12 @@ impl Survey {
             lines.push(format!("of those that answer {name} has come furthest"));
         }
         let what = match from {
-            Source::Snapshot { .. } => "the snapshot: what was written after it is lost",
-            Source::Data => {
+            RecoverySource::Snapshot { .. } => "the snapshot: what was written after it is lost",
+            RecoverySource::Data => {
                 "this machine's own data: what it had not heard of is lost, so take the machine \
                  whose member has come furthest"
             }
-            Source::Aside { .. } => "what was set aside: what was written after it is lost",
+            RecoverySource::Aside { .. } => "what was set aside: what was written after it is lost",
         };
         lines.push(format!("the new cluster begins with {what}"));
         lines.push(match self.api_elsewhere {

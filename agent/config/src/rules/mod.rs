@@ -7,6 +7,7 @@ mod collisions;
 mod components;
 mod containerd;
 mod duration;
+mod egress;
 mod embedded;
 mod etcd;
 mod fields;
@@ -25,7 +26,6 @@ mod labels;
 mod links;
 mod manifests;
 mod network;
-mod outside;
 mod program_files;
 mod program_texts;
 mod proxy;
@@ -122,15 +122,15 @@ pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Opt
         report,
     );
     let containerd = runtime::judge(machine.containerd, &at.key("containerd"), report);
-    let trusted_cas = outside::authorities(machine.trusted_cas, &at.key("trustedCAs"), report);
+    let trusted_cas = egress::authorities(machine.trusted_cas, &at.key("trustedCAs"), report);
     for (index, key) in machine.release_keys.iter().enumerate() {
-        if let Err(fault) = outside::release_key(key) {
+        if let Err(fault) = egress::release_key(key) {
             report.value(&at.key("releaseKeys").index(index), fault);
         }
     }
     let outgoing_proxy = machine
         .proxy
-        .and_then(|proxy| outside::proxy(proxy, &at.key("proxy"), report));
+        .and_then(|proxy| egress::proxy(proxy, &at.key("proxy"), report));
     let syslog = syslog::judge(machine.syslog, &at.key("syslog"), report);
     host::sysctls(&machine.sysctls, &at.key("sysctls"), report);
     let (kernel_modules, module_parameters) =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{containerd, outside};
+use super::{containerd, egress};
 use crate::document::ContainerdSection;
 use crate::path::Path;
 use crate::problem::Fault;
@@ -35,7 +35,7 @@ pub(super) fn judge(section: ContainerdSection, at: &Path, report: &mut Report<'
             },
         );
     }
-    let registries = outside::registries(section.registries, &at.key("registries"), report);
+    let registries = egress::registries(section.registries, &at.key("registries"), report);
     let sandbox_image = match section.sandbox_image.as_str() {
         "" => EMBEDDED_IMAGE.to_owned(),
         image => {

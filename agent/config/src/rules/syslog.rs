@@ -1,6 +1,6 @@
 //! Where a machine's logs go.
 
-use super::outside::authority;
+use super::egress::authority;
 use crate::document::SyslogSection;
 use crate::path::Path;
 use crate::problem::Fault;

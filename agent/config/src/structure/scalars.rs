@@ -3,12 +3,12 @@
 use serde_json::Value;
 
 use super::Walk;
-use crate::called;
+use crate::foreign_names;
 use crate::path::{Path, quote};
 use crate::problem::Fault;
 use crate::scalar;
 use crate::suggest::nearest;
-use crate::typed;
+use crate::typography;
 use crate::yaml::{Body, Node};
 
 impl Walk<'_, '_> {
@@ -22,7 +22,7 @@ impl Walk<'_, '_> {
         if words.iter().any(|(word, _)| *word == text) {
             return Some(Value::String(text));
         }
-        if let Some(fault) = typed::fault(&text) {
+        if let Some(fault) = typography::fault(&text) {
             self.report.broken(node.place, path, fault);
             return None;
         }
@@ -32,7 +32,7 @@ impl Walk<'_, '_> {
             .collect::<Vec<_>>()
             .join(", ");
         let known = || words.iter().map(|(word, _)| *word);
-        let near = called::word(&text, known()).or_else(|| nearest(&text, known()));
+        let near = foreign_names::word(&text, known()).or_else(|| nearest(&text, known()));
         let fault = Fault {
             message: format!("{} is not one of {all}", quote(&text)),
             hint: near.map(|near| format!("did you mean {near}?")),

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use machine_config::syntax::Node;
-use machine_config::{Fault, strangers};
+use machine_config::{Fault, foreign_files};
 
 use super::super::account::Account;
 use super::super::documents::{own, roots};
@@ -108,7 +108,7 @@ fn identity(item: &Item, account: &mut Account) -> Option<Identity> {
         _ if is_json_patch(&item.node) => Fault::new("is a JSON patch, which is not read").hint(
             "talosctl machineconfig patch CONFIG --patch @FILE makes one config of both; or write it as a part of a config",
         ),
-        _ => strangers::of(&item.node).unwrap_or_else(|| {
+        _ => foreign_files::of(&item.node).unwrap_or_else(|| {
             let fault = Fault::new("is no Talos machine config");
             fault.hint("one with machine: and cluster:")
         }),

@@ -21,7 +21,7 @@ use crate::fleet::{self, Outcome};
 use crate::session::Session;
 use crate::time;
 use archive::Archive;
-use machine::{Told, Wish};
+use machine::{MachineFindings, Wish};
 use redact::Redactor;
 use summary::Summary;
 
@@ -133,7 +133,7 @@ impl Progress {
         crate::tell!("[{:>6}] {what}", time::span(self.0.elapsed()));
     }
 
-    fn machine(&self, node: &str, told: &Told) {
+    fn machine(&self, node: &str, told: &MachineFindings) {
         match &told.heard {
             Err(failure) if told.files.is_empty() => {
                 self.tell(&format!("{node}: nothing: {}", failure.message));

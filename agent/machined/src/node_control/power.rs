@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::ledger::Witnesses;
-use machine_node::neighbours;
+use machine_node::reachability;
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
 
 use super::NodeControl;
@@ -40,6 +40,6 @@ impl Power for NodeControl {
     }
 
     fn witnesses(&self) -> BoxFuture<'_, Witnesses> {
-        neighbours::witnesses(&self.ledger).boxed()
+        reachability::witnesses(&self.ledger).boxed()
     }
 }

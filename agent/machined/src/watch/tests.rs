@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use machine_node::conditions::Kind;
 use machine_plan::desired::ETCD;
-use machine_plan::etcd_health::Told;
+use machine_plan::etcd_health::MemberStatus;
 use machine_plan::membership::{MemberId, Membership};
 use machine_plan::observed::{EndpointSilence, Observed, Probe, Room, SlowWrites, UnitSeen};
 
@@ -309,10 +309,10 @@ fn etcds_room_and_disk_are_told_in_figures() {
         observed.etcd.membership = Probe::Seen(joined.clone());
         observed.etcd.told = BTreeMap::from([(
             id,
-            Told {
+            MemberStatus {
                 db_bytes: 2000 << 20,
                 db_bytes_in_use: used << 20,
-                ..Told::default()
+                ..MemberStatus::default()
             },
         )]);
         observed.etcd.alarms = alarm.iter().map(|word| (id, (*word).to_owned())).collect();

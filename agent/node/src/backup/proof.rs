@@ -39,7 +39,7 @@ pub(super) struct Proof {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Told {
+struct SnapshotStatus {
     revision: i64,
     total_key: i64,
 }
@@ -55,7 +55,8 @@ pub(super) async fn prove(
     let copy = copy.display().to_string();
     let told = ["snapshot", "status", &copy, "--write-out=json"];
     let told = programs::run(&etcdutl, &told, "", RESTORES).await?;
-    let told: Told = serde_json::from_str(&told).context("understand etcdutl snapshot status")?;
+    let told: SnapshotStatus =
+        serde_json::from_str(&told).context("understand etcdutl snapshot status")?;
 
     durable::make_directory(scratch, 0o700)
         .with_context(|| format!("make {}", scratch.display()))?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use machine_plan::desired::{Desired, objects_digest};
 use machine_plan::membership::{Member, MemberId, Membership};
 use machine_plan::observed::{Observed, PeerSeen, Probe};
-use machine_plan::order::{EtcdVerb, Source};
+use machine_plan::order::{EtcdVerb, RecoverySource};
 use machine_plan::stages::Stage;
 
 use super::machine::{Agent, Played, document, with_virtual_ip};
@@ -164,7 +164,7 @@ pub(super) const fn restore_etcd() -> Scene {
             member(agent);
             let snapshot = agent.ledger.etcd_snapshot("aa");
             durable::replace(&snapshot, b"snapshot", 0o600).unwrap();
-            let from = Source::Snapshot {
+            let from = RecoverySource::Snapshot {
                 sha256: "aa".to_owned(),
             };
             order(agent, EtcdVerb::Recover(from));

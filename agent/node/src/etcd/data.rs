@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use machine_plan::observed::{Probe, Restored};
-use machine_plan::order::Source;
+use machine_plan::order::RecoverySource;
 use machine_plan::render::ETCD_DATA;
 use machine_plan::snapshot::{Encrypted, encrypted};
 use rustix::fs::{FlockOperation, flock};
@@ -101,7 +101,7 @@ impl Data {
     pub fn prepare(
         &self,
         order: &str,
-        from: &Source,
+        from: &RecoverySource,
         (name, peer_url): (&str, &str),
         ledger: &Ledger,
     ) -> Result<String, NodeError> {
@@ -111,10 +111,10 @@ impl Data {
             _ => {}
         }
         let (source, hash) = match from {
-            Source::Snapshot { sha256 } => (ledger.etcd_snapshot(sha256), ""),
+            RecoverySource::Snapshot { sha256 } => (ledger.etcd_snapshot(sha256), ""),
             // A file in use has no digest at its end.
-            Source::Data => (self.database(), "--skip-hash-check"),
-            Source::Aside { order } => (database(&self.kept(order)), "--skip-hash-check"),
+            RecoverySource::Data => (self.database(), "--skip-hash-check"),
+            RecoverySource::Aside { order } => (database(&self.kept(order)), "--skip-hash-check"),
         };
         // Microseconds since 1970 grow faster than anybody writes: a second recovery, of the same copy or an older
         // one, does not take clients back to revisions that they have seen after the first.
@@ -239,7 +239,12 @@ mod tests {
         // A try that was cut short is begun again.
         put(&data.part(order).join("member/snap/db"), "half");
         assert_eq!(data.restored(order), Restored::Nothing);
-        let told = data.prepare(order, &Source::Data, ("cp1", "https://a:2380"), &ledger);
+        let told = data.prepare(
+            order,
+            &RecoverySource::Data,
+            ("cp1", "https://a:2380"),
+            &ledger,
+        );
         let told = told.unwrap();
         assert!(
             told.contains("HASH=--skip-hash-check") && !data.part(order).exists(),
@@ -267,7 +272,7 @@ mod tests {
         assert!(!database.exists());
         assert_eq!(data.aside(), ["recover-7", "leave-8"]);
         ledger.order_etcd((EtcdVerb::Leave, false), "test").unwrap();
-        let of = Source::Aside {
+        let of = RecoverySource::Aside {
             order: "leave-8".to_owned(),
         };
         let told = data.prepare("recover-9", &of, ("cp1", "https://a:2380"), &ledger);

@@ -27,7 +27,7 @@ struct Count {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct History {
     last: Option<(Instant, Count)>,
     /// How many windows in a row were slow.
     slow: u32,
@@ -36,7 +36,7 @@ struct Seen {
 
 /// This run's memory of it.
 #[derive(Debug, Default)]
-pub struct Writes(Mutex<Seen>);
+pub struct Writes(Mutex<History>);
 
 impl Writes {
     /// How slow they are, where they are for the second time in a row.
@@ -48,7 +48,7 @@ impl Writes {
         self.seen().said.clone()
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
+    fn seen(&self) -> std::sync::MutexGuard<'_, History> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use machine_config::medium::Medium;
 
-use super::write::Source;
+use super::write::InstallSource;
 
 /// Where the initrd leaves it (image/initrd/init).
 pub const FOLDER: &str = "/run/medium";
 
 /// What is on it to install, where it is such a medium.
-pub fn source(folder: &Path) -> Option<Source> {
-    folder.is_dir().then(|| Source {
+pub fn source(folder: &Path) -> Option<InstallSource> {
+    folder.is_dir().then(|| InstallSource {
         table: folder.join("table"),
         esp: folder.join("esp"),
         usr: folder.join("usr"),

@@ -10,7 +10,7 @@ use machine_config::KubernetesVersion;
 use machine_plan::renewal::{STEPS, Step};
 
 use super::layout::{Described, Layout};
-use super::write::{self, Source};
+use super::write::{self, InstallSource};
 use super::{Installer, Progress, blocking, doing, state};
 use crate::disks::table::{self, Entry};
 use crate::ledger::Ledger;
@@ -20,7 +20,7 @@ use crate::{boot, firmware, image};
 /// One renewal: what goes where.
 #[derive(Clone)]
 pub(super) struct Renewal {
-    source: Source,
+    source: InstallSource,
     disk: std::path::PathBuf,
     layout: Layout,
     /// The partitions of `/usr` and of its hash tree, each with what it is to be called.
@@ -31,7 +31,7 @@ pub(super) struct Renewal {
 
 impl Renewal {
     /// Refused where the disk has no place for it.
-    pub(super) async fn new(source: &Source, disk: &Path) -> anyhow::Result<Self> {
+    pub(super) async fn new(source: &InstallSource, disk: &Path) -> anyhow::Result<Self> {
         let (table, entries) = (write::table(source)?, table::read(disk).await?);
         let (mut starts, mut slot, mut old) = (Vec::new(), Vec::new(), Vec::new());
         for name in ["esp\"", "usr-", "usr-verity-"] {

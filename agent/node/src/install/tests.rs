@@ -65,7 +65,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
 
     struct Bench {
         folder: tempfile::TempDir,
-        source: Source,
+        source: InstallSource,
         disk: PathBuf,
     }
 
@@ -77,7 +77,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
         fn new() -> Self {
             let folder = tempfile::tempdir().unwrap();
             let at = |name: &str| folder.path().join(name);
-            let source = Source {
+            let source = InstallSource {
                 table: at("table"),
                 esp: at("esp"),
                 usr: at("usr"),
@@ -150,7 +150,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
                 return;
             }
             let layout = write::partition(source, disk).await.unwrap();
-            let torn = Source {
+            let torn = InstallSource {
                 esp: PathBuf::from("/nowhere"),
                 ..source.clone()
             };
@@ -245,14 +245,14 @@ size=8MiB, name=state
     async fn a_renewal_that_is_cut_short_begins_anew_and_touches_no_data() {
         use machine_plan::renewal::STEPS;
         let bench = Bench::new();
-        let renew = async |disk: &LoopDisk, source: &Source, steps: usize| {
+        let renew = async |disk: &LoopDisk, source: &InstallSource, steps: usize| {
             let renewal = renew::Renewal::new(source, disk.path()).await?;
             for step in &STEPS[..steps] {
                 renewal.take(*step).await?;
             }
             anyhow::Ok(())
         };
-        let torn = Source {
+        let torn = InstallSource {
             tree: PathBuf::from("/"),
             ..bench.source.clone()
         };

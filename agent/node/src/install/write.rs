@@ -31,7 +31,7 @@ const FORMAT: Duration = Duration::from_secs(600);
 
 /// What is put on a disk.
 #[derive(Debug, Clone)]
-pub struct Source {
+pub struct InstallSource {
     /// Partitions, as `sfdisk` reads them.
     pub table: PathBuf,
     /// The boot loader's partition, up to its last file's end.
@@ -43,7 +43,7 @@ pub struct Source {
 }
 
 /// The partition table, on a disk that starts nothing any more.
-pub async fn partition(source: &Source, disk: &Path) -> anyhow::Result<Layout> {
+pub async fn partition(source: &InstallSource, disk: &Path) -> anyhow::Result<Layout> {
     let table = table(source)?;
     let layout = Layout::read(&table)?;
     // An earlier install began at the same place.
@@ -61,7 +61,7 @@ pub async fn partition(source: &Source, disk: &Path) -> anyhow::Result<Layout> {
 }
 
 /// The medium's.
-pub fn table(source: &Source) -> anyhow::Result<String> {
+pub fn table(source: &InstallSource) -> anyhow::Result<String> {
     std::fs::read_to_string(&source.table)
         .with_context(|| format!("read {}", source.table.display()))
 }
@@ -82,7 +82,7 @@ fn open(disk: &Path) -> anyhow::Result<File> {
 
 /// All that the image has, but for the first block. Blocks; tells how many bytes of how many are on the disk.
 pub fn copy(
-    source: &Source,
+    source: &InstallSource,
     disk: &Path,
     layout: Layout,
     mut told: impl FnMut(u64, u64),
@@ -133,7 +133,7 @@ pub fn copy(
 }
 
 /// Of the boot loader's file system, for this disk's sectors.
-fn beginning(source: &Source, disk: &File) -> anyhow::Result<Vec<u8>> {
+fn beginning(source: &InstallSource, disk: &File) -> anyhow::Result<Vec<u8>> {
     // A file has none.
     let sector = ioctl_blksszget(disk).map_or(512, |size| size as usize);
     let read = || {
@@ -174,7 +174,7 @@ pub fn forget(partition: &Path) -> anyhow::Result<()> {
 }
 
 /// The last step: from now on the disk starts the machine.
-pub fn finish(source: &Source, disk: &Path, layout: Layout) -> anyhow::Result<()> {
+pub fn finish(source: &InstallSource, disk: &Path, layout: Layout) -> anyhow::Result<()> {
     let target = open(disk)?;
     target
         .write_all_at(&beginning(source, &target)?[..HELD_BACK], layout.esp)

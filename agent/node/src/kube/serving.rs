@@ -90,9 +90,9 @@ type ServingRemarks = BTreeMap<String, BTreeSet<String>>;
 
 /// What was said in this run of the agent of requests that are left alone.
 #[derive(Default)]
-pub struct Told(Mutex<ServingRemarks>);
+pub struct SaidRemarks(Mutex<ServingRemarks>);
 
-impl Told {
+impl SaidRemarks {
     /// Says so once more.
     pub fn note(&self, whom: &str, why: &str) {
         let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);

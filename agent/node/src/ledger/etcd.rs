@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use machine_plan::order::{EtcdOrder, EtcdVerb, Source};
+use machine_plan::order::{EtcdOrder, EtcdVerb, RecoverySource};
 
 use super::{LedgerError, Now};
 use crate::durable;
@@ -101,7 +101,7 @@ pub(super) fn tidy_up(directory: &Path) {
 // or by the next run of the agent.
 fn tidy(directory: &Path, order: Option<&EtcdOrder>) {
     let needed = order.and_then(|order| match &order.verb {
-        EtcdVerb::Recover(Source::Snapshot { sha256 }) => Some(snapshot(directory, sha256)),
+        EtcdVerb::Recover(RecoverySource::Snapshot { sha256 }) => Some(snapshot(directory, sha256)),
         _ => None,
     });
     for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -134,7 +134,7 @@ mod tests {
         let scratch = Scratch::new();
         let at = scratch.path();
         let recover = |sha256: &str| {
-            EtcdVerb::Recover(Source::Snapshot {
+            EtcdVerb::Recover(RecoverySource::Snapshot {
                 sha256: sha256.to_owned(),
             })
         };

@@ -5,7 +5,7 @@ use std::fmt;
 use super::Action;
 use crate::maintenance_lock::renews;
 use crate::observed::Retire;
-use crate::order::Source;
+use crate::order::RecoverySource;
 use crate::serving::shown;
 
 impl Action {
@@ -146,9 +146,9 @@ impl fmt::Display for Action {
             Self::LeaveEtcd { .. } => write!(f, "take {object} out, by order"),
             Self::RestoreEtcd { order, from, .. } => {
                 let from = match from {
-                    Source::Snapshot { .. } => "a snapshot",
-                    Source::Data => "its own data",
-                    Source::Aside { .. } => "data that was set aside",
+                    RecoverySource::Snapshot { .. } => "a snapshot",
+                    RecoverySource::Data => "its own data",
+                    RecoverySource::Aside { .. } => "data that was set aside",
                 };
                 write!(f, "restore {object} from {from} ({order})")
             }

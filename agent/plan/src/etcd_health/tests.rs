@@ -22,10 +22,10 @@ fn seen(rows: &[&str], read: bool) -> EtcdSeen {
                 },
             },
             told: match answers {
-                true => Probe::Seen(Told {
+                true => Probe::Seen(MemberStatus {
                     db_bytes: 100 * MIB,
                     db_bytes_in_use: 30 * MIB,
-                    ..Told::default()
+                    ..MemberStatus::default()
                 }),
                 false => Probe::Unreadable(why()),
             },

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::Probe;
 use crate::backup::BackupsSeen;
-use crate::etcd_health::Told;
+use crate::etcd_health::MemberStatus;
 use crate::maintenance_lock::LockSeen;
 use crate::membership::{Member, MemberId, Membership};
 
@@ -36,7 +36,7 @@ pub struct EtcdSeen {
     pub alarms: Vec<(MemberId, String)>,
     /// What each member that answers says of itself.
     #[serde(rename = "etcd_told")]
-    pub told: BTreeMap<MemberId, Told>,
+    pub told: BTreeMap<MemberId, MemberStatus>,
     /// Whose databases were defragmented by this run of the agent lately.
     pub defragmented: BTreeSet<MemberId>,
     /// How this machine's member writes, where that is too slow.

@@ -1,5 +1,5 @@
 use super::*;
-use crate::etcd_health::{MemberSeen, Told};
+use crate::etcd_health::{MemberSeen, MemberStatus};
 use crate::membership::Member;
 
 fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
@@ -13,9 +13,9 @@ fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
             applied: Probe::Absent,
         },
         told: match answers {
-            true => Probe::Seen(Told {
+            true => Probe::Seen(MemberStatus {
                 raft_index: index as u64,
-                ..Told::default()
+                ..MemberStatus::default()
             }),
             false => Probe::Unreadable("silent".to_owned()),
         },
@@ -72,7 +72,7 @@ fn nothing_is_recovered_beside_what_lives() {
             Some("cp2 still answers: of 3 voters 1 answer, and with 2"),
         ),
     ] {
-        let refused = survey(rows, read).refused(&Source::Data);
+        let refused = survey(rows, read).refused(&RecoverySource::Data);
         assert_eq!(refused.is_some(), words.is_some(), "{rows:?}: {refused:?}");
         assert!(
             refused.iter().zip(words).all(|(r, w)| r.contains(w)),
@@ -80,7 +80,7 @@ fn nothing_is_recovered_beside_what_lives() {
         );
     }
     // Whoever wants to undo a mistake is told how.
-    let copy = Source::Snapshot {
+    let copy = RecoverySource::Snapshot {
         sha256: "aa".to_owned(),
     };
     let refused = |rows| survey(rows, true).refused(&copy).unwrap();
@@ -91,19 +91,29 @@ fn nothing_is_recovered_beside_what_lives() {
         endpoint_answers: true,
         ..survey(&[], false)
     };
-    assert!(alone.refused(&Source::Data).unwrap().contains("second one"));
+    assert!(
+        alone
+            .refused(&RecoverySource::Data)
+            .unwrap()
+            .contains("second one")
+    );
 }
 
 #[test]
 fn what_cannot_be_is_forbidden_and_what_can_be_is_explained() {
     let lost = survey(&[("cp1", true), ("cp2", false), ("cp3", false)], false);
-    assert_eq!(lost.forbidden(&Source::Data), None);
+    assert_eq!(lost.forbidden(&RecoverySource::Data), None);
     let wiped = Survey {
         data: Probe::Absent,
         ..lost.clone()
     };
-    assert!(wiped.forbidden(&Source::Data).unwrap().contains("no data"));
-    let of = |order: &str| Source::Aside {
+    assert!(
+        wiped
+            .forbidden(&RecoverySource::Data)
+            .unwrap()
+            .contains("no data")
+    );
+    let of = |order: &str| RecoverySource::Aside {
         order: order.to_owned(),
     };
     let twice = Survey {
@@ -123,15 +133,17 @@ fn what_cannot_be_is_forbidden_and_what_can_be_is_explained() {
             .contains("--from-backup")
     );
     let serves = survey(&[("cp1", true)], true);
-    assert!(serves.refused(&of("leave-7")).is_none() && serves.refused(&Source::Data).is_some());
+    assert!(
+        serves.refused(&of("leave-7")).is_none() && serves.refused(&RecoverySource::Data).is_some()
+    );
     let joined = survey(&[("cp1", true), ("cp2", true)], true);
     assert!(joined.refused(&of("leave-7")).is_some());
     let bootstrapping = Survey {
         bootstrapping: true,
         ..lost.clone()
     };
-    assert!(bootstrapping.forbidden(&Source::Data).is_some());
-    let text = lost.explained(&Source::Data).join("\n");
+    assert!(bootstrapping.forbidden(&RecoverySource::Data).is_some());
+    let text = lost.explained(&RecoverySource::Data).join("\n");
     for words in [
         "member cp1 (this machine) answers",
         "member cp2 does not answer: silent",

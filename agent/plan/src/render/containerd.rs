@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use toml::Table;
 
 use super::cni::{CNI_BINARIES, CNI_BINARIES_OF_OTHERS, CNI_CONFIG};
-use super::outside;
+use super::egress;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
@@ -29,7 +29,7 @@ pub fn containerd(
             main_config(&wish.sandbox_image, binaries(config)),
         ),
     )];
-    files.extend(outside::environment(config, facts, secrets));
+    files.extend(egress::environment(config, facts, secrets));
     let known = secrets.map(|secrets| &secrets.registries);
     let clients = known.into_iter().flatten();
     let clients = clients.filter(|(_, client)| client.certificate.is_some());
@@ -41,7 +41,7 @@ pub fn containerd(
         .chain(clients)
         .collect();
     for registry in registries {
-        let of = |host: &str| outside::registry(host, config, secrets);
+        let of = |host: &str| egress::registry(host, config, secrets);
         let (mut text, own) = of(registry);
         files.extend(own);
         // containerd's word for any other.

@@ -47,10 +47,10 @@ pub fn firewall(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
         text.push_str("\ntable inet machined {\n");
         let nodes = node_subnets(config, facts);
         if admits {
-            set(&mut text, Source::Nodes, &nodes);
+            set(&mut text, Peers::Nodes, &nodes);
         }
         if node {
-            set(&mut text, Source::Pods, config.pod_subnets());
+            set(&mut text, Peers::Pods, config.pod_subnets());
         }
         for v4 in shares(config).filter(|_| admits) {
             leaving(&mut text, v4);
@@ -111,12 +111,12 @@ fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
 
 /// Whose packets a rule is about.
 #[derive(Clone, Copy)]
-enum Source {
+enum Peers {
     Nodes,
     Pods,
 }
 
-impl Source {
+impl Peers {
     /// The name of its set of one family.
     fn set(self, v4: bool) -> String {
         let who = match self {
@@ -138,7 +138,7 @@ const fn header(v4: bool) -> &'static str {
     if v4 { "ip" } else { "ip6" }
 }
 
-fn set(text: &mut String, source: Source, subnets: &[IpNet]) {
+fn set(text: &mut String, source: Peers, subnets: &[IpNet]) {
     for v4 in [true, false] {
         if let Some(elements) = family(subnets, v4) {
             let (name, kind) = (source.set(v4), if v4 { "ipv4_addr" } else { "ipv6_addr" });
@@ -183,7 +183,7 @@ fn masquerade(text: &mut String, pods: &[IpNet]) {
     text.push_str("    chain postrouting {\n        type nat hook postrouting priority srcnat; policy accept;\n");
     for v4 in [true, false] {
         if family(pods, v4).is_some() {
-            let (ip, set) = (header(v4), Source::Pods.set(v4));
+            let (ip, set) = (header(v4), Peers::Pods.set(v4));
             let _infallible = writeln!(
                 text,
                 "        {ip} saddr @{set} {ip} daddr != @{set} oifname != \"cni0\" masquerade"
@@ -242,32 +242,32 @@ impl Chain<'_> {
         self.entries(&config.network().firewall.ingress);
         if !config.role().has_node() {
             self.note("etcd for the cluster's machines alone.");
-            self.from(Source::Nodes, "tcp dport 2379-2380");
+            self.from(Peers::Nodes, "tcp dport 2379-2380");
             self.text.push_str("    }\n");
             return self.text;
         }
         if config.role().is_control_plane() {
             self.note("The API server; etcd for nodes alone, not for their pods.");
             self.rule(format!("tcp dport {API_PORT} accept"));
-            self.from(Source::Nodes, "tcp dport 2379-2380");
+            self.from(Peers::Nodes, "tcp dport 2379-2380");
             self.rule("tcp dport 2379-2380 drop");
         }
         self.note("kubelet, and what says that kube-proxy is well.");
         let [kubelet, kube_proxy] = KUBELET_PORTS;
         self.from(
-            Source::Nodes,
+            Peers::Nodes,
             &format!("tcp dport {{ {kubelet}, {kube_proxy} }}"),
         );
         if config.network_addon().has_ports_between_nodes() {
             self.note("The pod network between nodes, which is not ours.");
             for what in OVERLAYS {
-                self.from(Source::Nodes, what);
+                self.from(Peers::Nodes, what);
             }
         }
         self.note(
             "Who announces addresses of services (MetalLB) speaks to the others of its kind.",
         );
-        self.from(Source::Nodes, "meta l4proto { 6, 17 } th dport 7946");
+        self.from(Peers::Nodes, "meta l4proto { 6, 17 } th dport 7946");
         self.note("Services, also those that lead to this machine itself.");
         self.rule("ct status dnat accept");
         let ports = without(node_ports(config), &KUBELET_PORTS);
@@ -275,7 +275,7 @@ impl Chain<'_> {
             self.rule(format!("meta l4proto {{ 6, 17 }} th dport {ports} accept"));
         }
         self.note("Pods reach the machine that they run on.");
-        self.from(Source::Pods, "");
+        self.from(Peers::Pods, "");
         self.text.push_str("    }\n");
         self.text
     }
@@ -298,10 +298,10 @@ impl Chain<'_> {
         }
     }
 
-    fn from(&mut self, source: Source, what: &str) {
+    fn from(&mut self, source: Peers, what: &str) {
         let subnets = match source {
-            Source::Nodes => self.nodes,
-            Source::Pods => self.pods,
+            Peers::Nodes => self.nodes,
+            Peers::Pods => self.pods,
         };
         for v4 in [true, false] {
             if family(subnets, v4).is_some() {

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::args::Args;
 use super::marks::{first_taints, kubelet_may_set};
 use super::static_pods::{FLEXVOLUMES, is_dual};
-use super::{MANIFESTS, PKI, gates, join, outside, to_yaml};
+use super::{MANIFESTS, PKI, egress, gates, join, to_yaml};
 use crate::address::choose_second_ip;
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
@@ -77,7 +77,7 @@ pub fn kubelet(
             format!("KUBELET_KUBEADM_ARGS=\"{}\"\n", flags.join(" ")),
         ),
     ];
-    files.extend(outside::credentials(secrets));
+    files.extend(egress::credentials(secrets));
     files
 }
 

@@ -9,6 +9,7 @@ mod authorities;
 mod cni;
 mod containerd;
 mod dns;
+mod egress;
 mod encryption;
 mod etcd;
 mod etcd_flags;
@@ -28,7 +29,6 @@ mod marks;
 mod network;
 mod objects;
 mod organizations;
-mod outside;
 mod pod;
 mod pod_cidrs;
 mod program_files;
@@ -43,6 +43,8 @@ pub use authorities::{BOOTSTRAP_KUBECONFIG, authorities};
 pub use cni::cni;
 pub use containerd::containerd;
 pub use dns::dns_forward;
+pub use egress::proxy_for;
+pub(crate) use egress::{TRUSTED, trusted};
 pub use encryption::{ENCRYPTED, encryption};
 pub use etcd::{
     CLIENT_PORT as ETCD_CLIENT_PORT, ETCD_ARGUMENTS, ETCD_DATA, EtcdWish, etcd_endpoints,
@@ -73,8 +75,6 @@ pub use objects::{
     join_command, kept, left_out, object_key, place_of, token_object, unwanted_objects,
     user_objects,
 };
-pub use outside::proxy_for;
-pub(crate) use outside::{TRUSTED, trusted};
 pub use pod::{MANIFESTS, anew};
 pub use pod_cidrs::{leads_by_lease, next_pod_cidrs};
 pub use program_files::program_files;

@@ -7,7 +7,7 @@ use machine_config::{EtcdRunAs, MachineConfig, PathType};
 use super::args::{Args, last};
 use super::etcd::{CLIENT_PORT, EtcdWish, etcd_endpoints, etcd_file};
 use super::pod::{Component, Mounts, Probes, dialable};
-use super::{API_PORT, KUBERNETES, PKI, gates, images, join, outside, program_files};
+use super::{API_PORT, KUBERNETES, PKI, egress, gates, images, join, program_files};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
@@ -158,14 +158,14 @@ fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str
             ready: Some("/readyz"),
             startup: "/livez",
         },
-        environment: outside::proxy_variables(config, facts, None),
+        environment: egress::proxy_variables(config, facts, None),
         requests: vec![("cpu", "250m")],
         annotations: [(
             "kubeadm.kubernetes.io/kube-apiserver.advertise-address.endpoint",
             endpoint,
         )]
         .into_iter()
-        .chain(outside::trusts(config))
+        .chain(egress::trusts(config))
         .collect(),
     }
 }
@@ -246,9 +246,9 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> Component {
             ready: None,
             startup: "/healthz",
         },
-        environment: outside::proxy_variables(config, facts, None),
+        environment: egress::proxy_variables(config, facts, None),
         requests: vec![("cpu", "200m")],
-        annotations: outside::trusts(config).into_iter().collect(),
+        annotations: egress::trusts(config).into_iter().collect(),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::action::Action;
 use crate::maintenance_lock::Purpose;
 use crate::membership::removal_refused;
 use crate::observed::{Probe, Restored};
-use crate::order::{EtcdOrder, EtcdVerb, Source};
+use crate::order::{EtcdOrder, EtcdVerb, RecoverySource};
 use crate::verdict::Verdict;
 
 /// The verdict, where an order has something to say.
@@ -33,7 +33,7 @@ pub(super) fn plan(look: &Look<'_>, order: &EtcdOrder) -> Option<Verdict> {
 pub(super) const LISTENS: Duration = Duration::from_secs(300);
 
 /// The old data stays where it is until the new is whole.
-fn recover(look: &Look<'_>, order: &EtcdOrder, source: &Source) -> Verdict {
+fn recover(look: &Look<'_>, order: &EtcdOrder, source: &RecoverySource) -> Verdict {
     let finish = || Action::FinishEtcdOrder {
         order: order.id.clone(),
     };

@@ -11,6 +11,7 @@ mod etcd_apart;
 mod etcd_bootstrap;
 mod etcd_members;
 mod etcd_order;
+mod etcd_size;
 mod etcd_start;
 mod firewall;
 mod host;
@@ -24,7 +25,6 @@ mod order;
 mod pods;
 mod routes;
 mod serving;
-mod space;
 mod stage;
 #[cfg(test)]
 mod tests;
@@ -87,7 +87,7 @@ const TABLE: [(Stage, &[Stage], Rule); 21] = [
     (Stage::MaintenanceLock, &[], lock_release::plan),
     // It needs an etcd that answers, and sees for itself whether one does.
     (Stage::Backup, &[], backup::plan),
-    (Stage::Space, &[], space::plan),
+    (Stage::Space, &[], etcd_size::plan),
     // A machine on which nothing works has to restart all the same.
     (Stage::Order, &[], order::plan),
 ];

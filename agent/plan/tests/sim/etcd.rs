@@ -4,7 +4,7 @@ use machine_plan::maintenance_lock::{LockSeen, MaintenanceLock};
 use machine_plan::membership::{Member, MemberId, quorum};
 use machine_plan::observed::Probe;
 
-use crate::machine::{Process, Told};
+use crate::machine::{InitialCluster, Process};
 use crate::world::World;
 
 /// How far a caught-up log is.
@@ -249,8 +249,8 @@ impl World {
             _ if !machine.has(&listens) => None,
             // One that was removed ends by itself, and is started in vain.
             (Some(id), _) => self.cluster.find(id).map(|_| id),
-            (None, Told::New) => Some(self.begin_cluster(at, &listens)),
-            (None, Told::Existing(peers)) => {
+            (None, InitialCluster::New) => Some(self.begin_cluster(at, &listens)),
+            (None, InitialCluster::Existing(peers)) => {
                 let peers = peers.clone();
                 self.begin_member(at, &listens, &peers)
             }

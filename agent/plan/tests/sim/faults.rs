@@ -4,7 +4,7 @@ use machine_plan::action::Action;
 use machine_plan::membership::{MemberId, quorum};
 
 use crate::etcd::Cluster;
-use crate::machine::{Machine, Order, Process, Told};
+use crate::machine::{InitialCluster, Machine, Order, Process};
 use crate::schedule::MOST;
 use crate::world::World;
 
@@ -79,7 +79,7 @@ impl World {
         // A disk is replaced with the machine off. Etcd's directory may also be emptied while etcd runs
         // on; not in the boot in which its member began, whose manifest says how: no shell is there
         // to do it.
-        let alone = |told: &Told| matches!(told, Told::Existing(peers) if peers.len() == 1);
+        let alone = |told: &InitialCluster| matches!(told, InitialCluster::Existing(peers) if peers.len() == 1);
         // Another document may have changed that manifest since.
         let now = Some(machine.boot.to_string());
         // Nor where the ledger is lost as well: then it was the whole disk.

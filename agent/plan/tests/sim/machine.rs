@@ -50,7 +50,7 @@ pub(crate) enum Process {
 
 /// How a manifest tells etcd to begin.
 #[derive(Clone)]
-pub(crate) enum Told {
+pub(crate) enum InitialCluster {
     New,
     /// With these peers, sorted.
     Existing(Vec<String>),
@@ -60,7 +60,7 @@ pub(crate) enum Told {
 #[derive(Clone)]
 pub(crate) struct Manifest {
     pub(crate) seen: FileSeen,
-    pub(crate) told: Told,
+    pub(crate) told: InitialCluster,
     /// Where it listens for its peers, if it is etcd's.
     pub(crate) at: String,
 }
@@ -76,7 +76,7 @@ impl Manifest {
         let ends = |c: char| c.is_whitespace() || c == '"';
         let at = at.split(ends).next().unwrap_or_default().to_owned();
         if !text.contains("--initial-cluster-state=existing") {
-            let told = Told::New;
+            let told = InitialCluster::New;
             return Self { seen, told, at };
         }
         let word = text.split("--initial-cluster=").nth(1).expect("peers");
@@ -84,7 +84,7 @@ impl Manifest {
         let urls = word.split(',').filter_map(|pair| pair.split_once('='));
         let mut urls: Vec<_> = urls.map(|(_, url)| url.trim().to_owned()).collect();
         urls.sort();
-        let told = Told::Existing(urls);
+        let told = InitialCluster::Existing(urls);
         Self { seen, told, at }
     }
 }

@@ -60,7 +60,7 @@ const ASKED: [(&str, &[&str]); 6] = [
 
 /// What came of it.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct ClusterFindings {
     /// Names and texts.
     pub(super) files: Vec<(String, String)>,
     /// What is missing, and why.
@@ -68,8 +68,8 @@ pub(super) struct Told {
 }
 
 /// Asks the cluster by a control plane's kubeconfig, which lives for ten minutes and is in no archive.
-pub(super) async fn ask(session: &Session, machines: &[Outcome<Heard>]) -> Told {
-    let mut told = Told::default();
+pub(super) async fn ask(session: &Session, machines: &[Outcome<Heard>]) -> ClusterFindings {
+    let mut told = ClusterFindings::default();
     let mut none = |why: &str| told.missing.push(("all of it".to_owned(), why.to_owned()));
     let can = |heard: &Heard| heard.version.role == "controlplane";
     let mut machines = machines.iter();

@@ -40,7 +40,7 @@ pub(super) struct Wish {
 }
 
 /// What came of it.
-pub(super) struct Told {
+pub(super) struct MachineFindings {
     pub(super) heard: Result<Heard, Failure>,
     /// Names below the machine's folder, and texts.
     pub(super) files: Vec<(String, String)>,
@@ -70,9 +70,9 @@ impl<'a> Questions<'a> {
 }
 
 /// Asks one machine for everything.
-pub(super) async fn ask(session: &Session, target: &Target, wish: &Wish) -> Told {
+pub(super) async fn ask(session: &Session, target: &Target, wish: &Wish) -> MachineFindings {
     let until = Instant::now() + wish.timeout;
-    let mut told = Told {
+    let mut told = MachineFindings {
         heard: Err(Failure::failed("not asked")),
         files: Vec::new(),
         missing: Vec::new(),

@@ -11,7 +11,7 @@ use machine_node::ledger::Ledger;
 use machine_plan::maintenance_lock::Purpose;
 use machine_plan::membership::{Member, MemberId, discard_refused, removal_refused};
 use machine_plan::observed::Probe;
-use machine_plan::order::{EtcdVerb, Source};
+use machine_plan::order::{EtcdVerb, RecoverySource};
 use machine_plan::recovery::unreadable;
 use machine_plan::render::ENCRYPTED;
 use machine_plan::snapshot::Encrypted;
@@ -130,7 +130,7 @@ pub(in crate::api) async fn recovery(
     control: &dyn NodeControl,
     ledger: &Ledger,
     wish: &v1::EtcdRecoverWish,
-) -> Result<(Source, v1::EtcdRecoverResponse), Status> {
+) -> Result<(RecoverySource, v1::EtcdRecoverResponse), Status> {
     let from = source(wish)?;
     let survey = control
         .survey()
@@ -161,17 +161,17 @@ pub(in crate::api) async fn recovery(
 async fn locked(
     control: &dyn NodeControl,
     ledger: &Ledger,
-    (from, wish): (&Source, &v1::EtcdRecoverWish),
+    (from, wish): (&RecoverySource, &v1::EtcdRecoverWish),
 ) -> Option<String> {
     let told = |secret: &v1::EncryptedSecret| Encrypted {
         name: secret.name.clone(),
         value: secret.value.clone(),
     };
     let encrypted = match from {
-        Source::Snapshot { .. } => wish.encrypted.iter().map(told).collect(),
-        Source::Aside { order } => control.encrypted_aside(order.clone()).await.ok()?,
+        RecoverySource::Snapshot { .. } => wish.encrypted.iter().map(told).collect(),
+        RecoverySource::Aside { order } => control.encrypted_aside(order.clone()).await.ok()?,
         // Today's keys are those that it was written with.
-        Source::Data => return None,
+        RecoverySource::Data => return None,
     };
     let entry = ledger.current()?;
     // Others read what it keeps.
@@ -186,7 +186,7 @@ async fn locked(
     unreadable(&names, secretbox)
 }
 
-fn source(wish: &v1::EtcdRecoverWish) -> Result<Source, Status> {
+fn source(wish: &v1::EtcdRecoverWish) -> Result<RecoverySource, Status> {
     if wish.sha256.is_empty() && wish.bytes != 0 {
         let why = "a snapshot needs its sha256; without one, bytes is 0 and this machine's own data is taken";
         return Err(Status::invalid_argument(why));
@@ -197,8 +197,8 @@ fn source(wish: &v1::EtcdRecoverWish) -> Result<Source, Status> {
     }
     if wish.sha256.is_empty() {
         return Ok(match wish.set_aside_by.as_str() {
-            "" => Source::Data,
-            order => Source::Aside {
+            "" => RecoverySource::Data,
+            order => RecoverySource::Aside {
                 order: order.to_owned(),
             },
         });
@@ -210,7 +210,7 @@ fn source(wish: &v1::EtcdRecoverWish) -> Result<Source, Status> {
         return Err(Status::invalid_argument(why));
     }
     match wish.bytes % PAGE {
-        DIGEST if wish.bytes > DIGEST => Ok(Source::Snapshot { sha256 }),
+        DIGEST if wish.bytes > DIGEST => Ok(RecoverySource::Snapshot { sha256 }),
         _ => Err(Status::invalid_argument(format!(
             "a file of {} bytes is no snapshot: pages of {PAGE} bytes and a digest of {DIGEST}",
             wish.bytes

@@ -2,7 +2,7 @@ use machine_node::backup::folder::Folder;
 use machine_node::ledger::Acceptance;
 use machine_node::testing::Scratch;
 use machine_node::testing::backups::{kept, put};
-use machine_plan::etcd_health::{EtcdSeen, MemberSeen, Told};
+use machine_plan::etcd_health::{EtcdSeen, MemberSeen, MemberStatus};
 use machine_plan::membership::{Member, MemberId};
 use machine_plan::observed::Probe;
 use machined_proto::v1;
@@ -36,10 +36,10 @@ fn seen(used: &[Option<u64>], read: bool) -> EtcdSeen {
                 applied: used.map_or_else(|| Probe::Unreadable(silent()), |_| Probe::Seen(9)),
             },
             told: match used {
-                Some(used) => Probe::Seen(Told {
+                Some(used) => Probe::Seen(MemberStatus {
                     db_bytes: 100 * MIB,
                     db_bytes_in_use: used * MIB,
-                    ..Told::default()
+                    ..MemberStatus::default()
                 }),
                 None => Probe::Unreadable(silent()),
             },

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use machine_config::Endpoint;
 use machine_plan::membership::MemberId;
-use machine_plan::order::{EtcdVerb, Source};
+use machine_plan::order::{EtcdVerb, RecoverySource};
 use machined_proto::v1;
 use machined_proto::v1::etcd_recover_request::Part;
 use tonic::{Response, Status, Streaming};
@@ -160,7 +160,7 @@ impl Machine {
         });
         let received = async {
             let (from, explained) = asked?;
-            if matches!(from, Source::Snapshot { .. }) {
+            if matches!(from, RecoverySource::Snapshot { .. }) {
                 etcd::orders::receive(&self.parts.ledger, &wish, parts).await?;
                 // It may have taken minutes, and somebody else may have recovered the cluster meanwhile.
                 let control = &*self.parts.control;

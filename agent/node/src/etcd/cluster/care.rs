@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType, Client, CompactionOptions, StatusResponse};
 use futures_util::future::join_all;
-use machine_plan::etcd_health::{EtcdSeen, MemberSeen, NOBODY, NOSPACE, Told};
+use machine_plan::etcd_health::{EtcdSeen, MemberSeen, MemberStatus, NOBODY, NOSPACE};
 use machine_plan::membership::{Member, MemberId};
 use machine_plan::observed::Probe;
 
@@ -245,9 +245,9 @@ fn mapped<T>(answer: &Probe<StatusResponse>, part: impl Fn(&StatusResponse) -> T
     }
 }
 
-fn told(status: &StatusResponse) -> Told {
+fn told(status: &StatusResponse) -> MemberStatus {
     let size = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
-    Told {
+    MemberStatus {
         version: status.version().to_owned(),
         db_bytes: size(status.db_size()),
         db_bytes_in_use: size(status.raft_used_db_size()),

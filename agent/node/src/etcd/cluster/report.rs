@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use machine_plan::backup::RecordSeen;
-use machine_plan::etcd_health::Told;
+use machine_plan::etcd_health::MemberStatus;
 use machine_plan::maintenance_lock::LockSeen;
 use machine_plan::membership::{Member, MemberId};
 use machine_plan::observed::Probe;
@@ -24,7 +24,7 @@ pub struct MembersReport {
     /// Those of members.
     pub alarms: Vec<(MemberId, String)>,
     /// What each member that answers says of itself.
-    pub told: BTreeMap<MemberId, Told>,
+    pub told: BTreeMap<MemberId, MemberStatus>,
 }
 
 impl MembersReport {

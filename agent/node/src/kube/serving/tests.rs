@@ -70,7 +70,7 @@ fn what_a_request_asks_is_read_or_it_is_said_why_not() {
 
 #[test]
 fn what_was_said_is_remembered_while_there_is_something_left() {
-    let told = Told::default();
+    let told = SaidRemarks::default();
     let one = ServingRequest {
         username: "alice".to_owned(),
         ..ServingRequest::default()

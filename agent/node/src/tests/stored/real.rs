@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use machine_plan::order::{EtcdVerb, Source};
+use machine_plan::order::{EtcdVerb, RecoverySource};
 use sha2::{Digest, Sha256};
 
 use super::{STORED, ledger};
@@ -81,7 +81,7 @@ async fn a_control_plane_is_recovered_from_its_snapshot() {
         .stdout;
     let sha256 = data_encoding::HEXLOWER.encode(&Sha256::digest(&snapshot));
     crate::durable::replace(&ledger.etcd_snapshot(&sha256), &snapshot, 0o600).unwrap();
-    let from = Source::Snapshot { sha256 };
+    let from = RecoverySource::Snapshot { sha256 };
     let order = ledger.order_etcd((EtcdVerb::Recover(from.clone()), false), "test");
     let order = order.unwrap();
 

@@ -119,7 +119,7 @@ fn done(observed: &mut Observed) {
 
 #[test]
 fn a_recovery_stops_all_makes_the_new_beside_the_old_and_begins_anew() {
-    let source = Source::Snapshot {
+    let source = RecoverySource::Snapshot {
         sha256: "0a".to_owned(),
     };
     let mut seen = running(&desired(), order(EtcdVerb::Recover(source), false));
@@ -343,7 +343,7 @@ fn a_recovery_of_an_earlier_boot_listens_for_the_others_first() {
         let order = EtcdOrder {
             force,
             boot: "first".to_owned(),
-            ..order(EtcdVerb::Recover(Source::Data), false)
+            ..order(EtcdVerb::Recover(RecoverySource::Data), false)
         };
         let mut seen = running(&desired, order);
         (seen.host.up, seen.host.boot) = (up, boot.to_owned());

@@ -5,7 +5,7 @@ use crate::files::RenderedFile;
 use crate::maintenance_lock::{LockSeen, MaintenanceLock, Purpose};
 use crate::membership::{Member, MemberId, Membership};
 use crate::observed::{FileSeen, NodeSeen, Observed, Restored, UnitSeen};
-use crate::order::{EtcdOrder, EtcdVerb, Source};
+use crate::order::{EtcdOrder, EtcdVerb, RecoverySource};
 use crate::stages::etcd::tests::members;
 use crate::stages::{Stage, verdict};
 
@@ -373,7 +373,7 @@ fn by_order_the_unit_stops_before_its_data_is_touched() {
     };
     for (verb, end) in [
         (
-            EtcdVerb::Recover(Source::Data),
+            EtcdVerb::Recover(RecoverySource::Data),
             "restore etcd member own from its own data",
         ),
         (EtcdVerb::Discard, "set etcd's data aside"),

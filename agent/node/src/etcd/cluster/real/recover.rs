@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use futures_util::StreamExt;
 use machine_plan::observed::Probe;
-use machine_plan::order::{EtcdVerb, Source};
+use machine_plan::order::{EtcdVerb, RecoverySource};
 use machine_plan::recovery::Survey;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
@@ -57,7 +57,7 @@ impl Machines {
     }
 
     /// Until the first is a cluster of its own, its agent killed on the way.
-    async fn recovered(&mut self, source: Source) {
+    async fn recovered(&mut self, source: RecoverySource) {
         self.order(0, EtcdVerb::Recover(source));
         let (mut random, mut left) = (rand::rng(), 25);
         let alone = async |this: &mut Self| {
@@ -103,13 +103,13 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
     assert_eq!(whole.etcd.findings(), []);
     assert!(
         whole
-            .refused(&Source::Data)
+            .refused(&RecoverySource::Data)
             .unwrap()
             .contains("etcd has its quorum: of 3 voters 3")
     );
 
     // The order was there before the power went; the others have come back before this machine.
-    machines.order(0, EtcdVerb::Recover(Source::Data));
+    machines.order(0, EtcdVerb::Recover(RecoverySource::Data));
     let refused = async |this: &mut Machines| {
         this.says(
             0,
@@ -128,13 +128,18 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
     machines.lose(1).await;
     let two = machines.survey(0).await;
     assert!(
-        two.refused(&Source::Data)
+        two.refused(&RecoverySource::Data)
             .unwrap()
             .contains("of 3 voters 2 answer")
     );
     machines.lose(2).await;
     let alone = machines.survey(0).await;
-    assert_eq!(alone.refused(&Source::Data), None, "{:?}", alone.etcd);
+    assert_eq!(
+        alone.refused(&RecoverySource::Data),
+        None,
+        "{:?}",
+        alone.etcd
+    );
     assert_eq!(alone.etcd.members.len(), 3);
     // Who serves without a quorum is somebody all the same, to who would begin a cluster.
     let (own, others) = {
@@ -151,7 +156,7 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
         "{said}"
     );
 
-    machines.recovered(Source::Data).await;
+    machines.recovered(RecoverySource::Data).await;
     assert!(machines.has(0, "before") && machines.has(0, "after"));
     assert!(machines.revision(0) >= last, "watchers are not sent back");
     machines.put(0, "mistaken");
@@ -163,7 +168,7 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
         .unwrap()
         .unwrap()
         .id;
-    let back = Source::Aside { order };
+    let back = RecoverySource::Aside { order };
     let survey = machines.survey(0).await;
     assert_eq!(
         (survey.forbidden(&back), survey.refused(&back)),
@@ -204,7 +209,9 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
     let file = machines.machines[0].ledger.etcd_snapshot(&sha256);
     crate::durable::replace(&file, &snapshot, 0o600).unwrap();
     machines.find(0);
-    machines.recovered(Source::Snapshot { sha256 }).await;
+    machines
+        .recovered(RecoverySource::Snapshot { sha256 })
+        .await;
     assert!(machines.has(0, "before") && !machines.has(0, "after"));
     assert!(!file.exists(), "it holds every Secret");
     assert!(machines.revision(0) > last + 1_000_000);

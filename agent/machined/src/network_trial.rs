@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use machine_node::ledger::{Ledger, Witnesses};
-use machine_node::{boot, neighbours};
+use machine_node::{boot, reachability};
 use machine_plan::judge::{Evidence, Terms, Verdict};
 
 use crate::status::Board;
@@ -35,7 +35,7 @@ pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
         {
             continue;
         }
-        let now = neighbours::witnesses(&ledger).await;
+        let now = reachability::witnesses(&ledger).await;
         if judge(&ledger, &board, (number, before), now, began.elapsed()) {
             wake.wake();
         }

@@ -17,10 +17,10 @@ fn of(leader: usize, files: &[(u64, u64)]) -> Observed {
     let mut members = members(&rows[..files.len()]);
     members[leader].leader = true;
     let told = |(member, (file, used)): (&Member, &(u64, u64))| {
-        let told = Told {
+        let told = MemberStatus {
             db_bytes: file * MIB,
             db_bytes_in_use: used * MIB,
-            ..Told::default()
+            ..MemberStatus::default()
         };
         (member.id, told)
     };

@@ -11,7 +11,7 @@ use super::input::Item;
 use super::node::addons;
 
 /// What a machine is made of.
-pub(super) struct Turn {
+pub(super) struct InitOrJoin {
     pub(super) init: Option<Item>,
     pub(super) join: Option<Item>,
     /// It joins a cluster that is there.
@@ -42,7 +42,7 @@ pub(super) fn of(
     join: Option<Item>,
     (words, has_cluster): (&Words, bool),
     account: &mut Account,
-) -> Turn {
+) -> InitOrJoin {
     // What all machines share is also in the folder's other configs.
     let knows = has_cluster || words.like.is_some();
     let worker = words.role == Some(Role::Worker);
@@ -58,7 +58,7 @@ pub(super) fn of(
                 cluster::endpoint(address, first.origin.clone(), account);
             }
             leave_first(&first, account);
-            return Turn {
+            return InitOrJoin {
                 init: None,
                 join: None,
                 joins: true,
@@ -79,7 +79,7 @@ pub(super) fn of(
             first
         }
     };
-    Turn {
+    InitOrJoin {
         init: first,
         join: None,
         joins: false,
@@ -94,7 +94,7 @@ fn comes_later(later: &Item, words: &Words) -> bool {
 }
 
 /// A machine that joins. A control plane's document says nothing of a worker: name, address and taints stay its own.
-fn joining(later: Item, worker: bool, account: &mut Account) -> Turn {
+fn joining(later: Item, worker: bool, account: &mut Account) -> InitOrJoin {
     let anothers = worker && controls(&later);
     if anothers {
         if account.endpoint.is_none() {
@@ -104,7 +104,7 @@ fn joining(later: Item, worker: bool, account: &mut Account) -> Turn {
         let why = "is for a control plane, and this machine is a worker";
         account.leave(&later.origin, why, "nothing is needed");
     }
-    Turn {
+    InitOrJoin {
         init: None,
         join: Some(later).filter(|_| !anothers),
         joins: true,

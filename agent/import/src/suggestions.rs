@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::draft::{Draft, at};
 use super::ranges::{PODS, SERVICES};
-use super::settle::is_placeholder;
+use super::validation::is_placeholder;
 
 /// The longest name of a cluster.
 const LONGEST: usize = 63;

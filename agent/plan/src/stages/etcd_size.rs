@@ -4,7 +4,7 @@ use super::etcd_address::begun;
 use super::look::Look;
 use super::maintenance_lock::before;
 use crate::action::Action;
-use crate::etcd_health::{FRAGMENTED, NOSPACE, Told};
+use crate::etcd_health::{FRAGMENTED, MemberStatus, NOSPACE};
 use crate::maintenance_lock::{DEFRAGMENT, Purpose};
 use crate::membership::{Member, absence_refused};
 use crate::observed::Probe;
@@ -38,13 +38,13 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     }
 }
 
-fn told<'a>(look: &Look<'a>, member: &Member) -> Option<&'a Told> {
+fn told<'a>(look: &Look<'a>, member: &Member) -> Option<&'a MemberStatus> {
     look.observed.etcd.told.get(&member.id)
 }
 
 // While nothing can be written nobody can take a turn: the leader's machine does it for all, one after the other.
 fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
-    let tight = |member: &&Member| told(look, member).is_some_and(Told::has_hardly_room);
+    let tight = |member: &&Member| told(look, member).is_some_and(MemberStatus::has_hardly_room);
     let mut next: Vec<_> = members.iter().filter(tight).collect();
     next.sort_by_key(|member| member.leader);
     let lately = |member: &&&Member| look.observed.etcd.defragmented.contains(&member.id);
@@ -85,7 +85,7 @@ fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
     }
     // Nobody serves in its place: only before it is full, which would be worse.
     let alone = members.len() == 1 || absence_refused(members, own.id).is_some();
-    if alone && !told(look, own).is_some_and(Told::is_half_full) {
+    if alone && !told(look, own).is_some_and(MemberStatus::is_half_full) {
         return Verdict::Settled;
     }
     // It writes all that is in use a second time, beside what it logs meanwhile: an etcd whose disk is full ends.
@@ -95,7 +95,8 @@ fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
         .file_systems
         .get(DATA)
         .and_then(Probe::seen);
-    let fits = |told: &Told| free.is_some_and(|room| room.free_bytes / 2 >= told.db_bytes_in_use);
+    let fits =
+        |told: &MemberStatus| free.is_some_and(|room| room.free_bytes / 2 >= told.db_bytes_in_use);
     if !told(look, own).is_some_and(fits) {
         return Verdict::Settled;
     }
