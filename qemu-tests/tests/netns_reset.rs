@@ -1,5 +1,5 @@
 //! Orders outlive their agent and can be called off, and a control plane that is reset leaves neither member nor node. What wipes its disk
-//! is played here: `reset.rs` has that.
+//! is played here: `long_reset.rs` has that.
 
 use anyhow::ensure;
 use qemu_tests::Deadline;

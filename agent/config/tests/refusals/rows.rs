@@ -66,7 +66,7 @@ const FAULTS: (&str, &str) = (
 );
 
 const ARGUMENTS: (&str, &str) = (
-    "qemu-tests/tests/kernel_arguments.rs",
+    "qemu-tests/tests/long_kernel_arguments.rs",
     "arguments_that_do_not_start_the_machine_cost_themselves",
 );
 

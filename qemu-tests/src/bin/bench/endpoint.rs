@@ -36,7 +36,7 @@ const FAULTS: [(Fault, &str); 4] = [
     (Fault::PowerCut, "the holder's power is cut"),
     (Fault::Killed, "the holder's API server is killed"),
     (Fault::Frozen, "the holder's API server hangs"),
-    (Fault::Reboot, "the holder is told to reboot"),
+    (Fault::Reboot, "the holder reboots by order"),
 ];
 
 /// Each fault so many times on each side.

@@ -69,7 +69,7 @@ fn documents(home: &Path, registry: &Registry, cp1: &Spec) -> anyhow::Result<Pat
         .collect();
     let demo = gen_config_to_boot(home, "demo", &words)?;
     let (tools, pause) = (registry.image("tools")?, registry.image("pause")?);
-    let network = include_str!("stock_worker/network.yaml")
+    let network = include_str!("long_stock_worker/network.yaml")
         .replace("TOOLS", &format!("{PREFIX}/tools@{}", tools.digest))
         .replace('\n', "\n        ");
     let config = demo.join("cp1.yaml");

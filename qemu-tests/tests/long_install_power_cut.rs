@@ -18,7 +18,7 @@ const VOLUME: &str = "machine:
 
 #[test]
 fn a_server_goes_from_a_stick_to_ready_though_the_power_goes_once() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("rack")?);
+    let (image, shop) = (Image::from_env()?, Workshop::new("install-power-cut")?);
     let home = shop.path();
     let (demo, spec) = lone_control_plane(home)?;
     let word = |path: &Path| path.display().to_string();

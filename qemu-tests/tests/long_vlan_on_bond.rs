@@ -63,7 +63,7 @@ const NETWORK: &str = "  network:
 #[test]
 fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() -> anyhow::Result<()>
 {
-    let (image, shop) = (Image::from_env()?, Workshop::new("links")?);
+    let (image, shop) = (Image::from_env()?, Workshop::new("vlan-on-bond")?);
     let home = shop.path();
     let (demo, mut spec) = lone_control_plane(home)?;
     spec.lan = Some(Lan::with_standby()?);

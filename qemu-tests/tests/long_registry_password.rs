@@ -32,7 +32,7 @@ const SETTINGS: &str = "    auditPolicy: |
 
 #[test]
 fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("company")?);
+    let (image, shop) = (Image::from_env()?, Workshop::new("registry-password")?);
     let home = shop.path();
     let mut registry = Registry::filled(home, &image)?;
     let authority = Authority::generate(AuthorityKind::Machine, SystemTime::now())?;

@@ -11,7 +11,7 @@ use qemu_tests::{
 
 #[test]
 fn a_cluster_comes_and_stays_through_hard_times() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("hard-times")?);
+    let (image, shop) = (Image::from_env()?, Workshop::new("agent-kills")?);
     let home = shop.path();
     let (demo, spec) = lone_control_plane(home)?;
     let config = demo.join("cp1.yaml").display().to_string();

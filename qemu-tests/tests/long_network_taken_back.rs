@@ -11,7 +11,7 @@ const ELSEWHERE: &str = "addresses: [192.0.2.9/24], routes: [{to: 0.0.0.0/0, via
 
 #[test]
 fn a_network_where_nobody_answers_is_taken_back() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("cut-off")?);
+    let (image, shop) = (Image::from_env()?, Workshop::new("network-taken-back")?);
     let home = shop.path();
     let (demo, spec) = lone_control_plane(home)?;
     let (mut machine, node) = booted((&image, &shop), &spec, "machined: maintenance")?;
