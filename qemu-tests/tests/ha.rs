@@ -1,7 +1,7 @@
 //! Three control planes and a worker from one command. One loses its power while it joins; the holder of
 //! the virtual IP is lost for good and replaced; the control planes reboot in turn while requests go on;
 //! then two of three are lost, and the cluster is recovered from what the third has. Another three go over to a release, also while requests
-//! go on, and their worker is reset. A recipe of its own, `just stories-ha`: emulated on two processors each takes the better part of an hour.
+//! go on. A recipe of its own, `just stories-ha`: emulated on two processors each takes the better part of an hour.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -104,11 +104,6 @@ fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow:
         "{upgraded}"
     );
     eprintln!("{upgraded}");
-
-    // A worker may not delete its node: a control plane does.
-    let reset = cluster.machinectl(&["reset", "-n", "w1", "--yes", "--drain-timeout", "10s"])?;
-    let nodes = cluster.kubectl("cp1", &["get", "nodes", "-o", "name"])?;
-    ensure!(nodes == "node/cp1\nnode/cp2\nnode/cp3\n", "{nodes}{reset}");
     drop(cluster);
     shop.done();
     Ok(())

@@ -1,7 +1,7 @@
 //! A second machine joins as a worker: enrolled before there is a cluster to join,
 //! it serves its own API at once, waits, joins, and carries pods that machines on
 //! both sides can reach. Its kubelet serves with a certificate that the control plane approved. Then it is rebooted: what can run elsewhere leaves first, and
-//! it comes back by itself.
+//! it comes back by itself. At last it is reset, and its node goes.
 
 use std::path::Path;
 
@@ -104,7 +104,21 @@ fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
     let cordoned = kubectl(&kubeconfig, &cordoned, 60)?;
     ensure!(cordoned.is_empty(), "still cordoned: {cordoned}");
     pods_reach_each_other(&kubeconfig)?;
+
+    a_reset_leaves_no_node(home, &kubeconfig, &format!("{cp1_node},{w1_node}"))?;
     shop.done();
+    Ok(())
+}
+
+/// A worker may not delete its node: a control plane of the context does.
+fn a_reset_leaves_no_node(home: &Path, kubeconfig: &Path, both: &str) -> anyhow::Result<()> {
+    let secrets = home.join("demo/secrets.yaml").display().to_string();
+    let context = ["context", "add", "both", "--secrets", &secrets, "-n", both];
+    machinectl(home, &context, 60)?;
+    let reset = ["reset", "-n", "w1", "--yes", "--drain-timeout", "10s"];
+    machinectl(home, &reset, 600)?;
+    let nodes = kubectl(kubeconfig, &["get", "nodes", "-o", "name"], 60)?;
+    ensure!(nodes.trim() == "node/cp1", "{nodes}");
     Ok(())
 }
 
