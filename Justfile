@@ -78,7 +78,7 @@ stories-secure: binaries qemu nextest
         image/peer/signed.sh "{{ cache }}/secure-boot" bash -c 'qemu-tests/releases.sh "$MACHINED_RELEASES" 0.0.1 && exec "$@"' -- \
         image/programs.sh cargo nextest run -p qemu-tests --profile stories-secure
 
-# Two stories of three control planes and a worker: losses and an upgrade. Emulated, each takes up to two hours.
+# Two stories of three control planes and a worker: losses and an upgrade. Emulated, the upgrade alone takes about two hours.
 stories-ha: (releases "0.0.1") (booted "stories-ha")
 
 # The minors before the newest that are supported, on real parts: adapters, machines made of namespaces, and a booted one.
