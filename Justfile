@@ -50,8 +50,8 @@ sim count="100000": nextest
 # Stories on machines made of namespaces: real control planes at this machine's own speed. Needs root.
 namespaces: (spaces "namespaces")
 
-# The longer ones: another key for Kubernetes Secrets on three control planes, a lost cluster that comes back from a copy, and joins under kills.
-namespaces-long: (spaces "namespaces-long")
+# The longer ones: another key for Kubernetes Secrets on three control planes, a lost cluster that comes back from a copy, joins under kills, and the conformance tests that need no pod.
+namespaces-long: suite (spaces "namespaces-long")
 
 [private]
 spaces profiles: binaries nextest
@@ -66,8 +66,8 @@ kills runs="100": binaries nextest
 # Stories on booted machines. Logs of a failed one stay where it says.
 stories: (releases "0.0.1") (booted "stories")
 
-# The longer ones: a machine through hard times, a server from a stick to Ready, workers that join, one of them by kubeadm, reset and renewal. More than an hour where machines are emulated.
-stories-long: registry storage-servers (releases "0.0.1 0.0.2") (booted "stories-long")
+# The longer ones: a machine through hard times, a server from a stick to Ready, workers that join, one of them by kubeadm, reset, renewal and thirty conformance tests. More than an hour where machines are emulated.
+stories-long: suite registry storage-servers (releases "0.0.1 0.0.2") (booted "stories-long")
 
 # The story of a server whose firmware starts only what is signed: it has its first system from the network, and goes over to another.
 # Both are signed by a key that is made for it.
@@ -80,6 +80,11 @@ stories-secure: binaries qemu nextest
 
 # Two stories of three control planes and a worker: losses and an upgrade. Emulated, the upgrade alone takes about two hours.
 stories-ha: (releases "0.0.1") (booted "stories-ha")
+
+# Kubernetes' conformance tests on two booted machines: those that have not passed on this image yet, and of them those whose name has one of the words of FOCUS, as in 'DNS|Subpath'.
+conformance $FOCUS="": suite registry image qemu nextest
+    MACHINED_IMAGE="{{ cache }}/current-image" MACHINECTL="$PWD/target/{{ profile }}/machinectl" STORY_LOGS="{{ cache }}/stories" \
+        CONFORMANCE_RESULTS="{{ cache }}/conformance" image/programs.sh cargo nextest run -p qemu-tests --profile conformance --no-capture
 
 # The minors before the newest that are supported, on real parts: adapters, machines made of namespaces, and a booted one.
 minors *minors="1.36 1.35":
@@ -175,6 +180,11 @@ prometheus:
 [private]
 registry:
     @.ci/tool docker-registry >/dev/null
+
+# Kubernetes with it, so that one compiler's cache serves both.
+[private]
+suite:
+    @image/components.sh kubernetes conformance >/dev/null
 
 [private]
 storage-servers:

@@ -1,6 +1,6 @@
 #!/bin/bash
 # components.sh NAME...: builds programs from upstream's Go modules and prints the folder of each: kubernetes etcd containerd
-# coredns cni. What is built and in which version stands in components/NAME/go.mod; KUBERNETES_MINOR=1.36 takes 1.36.mod
+# coredns cni conformance. What is built and in which version stands in components/NAME/go.mod; KUBERNETES_MINOR=1.36 takes 1.36.mod
 # beside it. Results live outside the tree, under a key made of everything that went in; only what is missing is built.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
@@ -15,9 +15,9 @@ export GOGC=800 GOMEMLIMIT=2GiB
 flags=(-trimpath -gcflags=all=-dwarf=false)
 
 # of NAME: what is particular to it: the module file, the version of the module that it is named for, what is built
-# (of several programs in one each has a link), tags and linker flags, which are upstream's own.
+# (of several programs in one each has a link), a package whose tests are a program, tags and linker flags, which are upstream's own.
 of() {
-    modfile=go.mod what=(.) links=() tags='' stamps=()
+    modfile=go.mod what=(.) links=() suite='' tags='' stamps=()
     case $1 in
     kubernetes)
         [ -z "${KUBERNETES_MINOR:-}" ] || [ "$KUBERNETES_MINOR" = "$(minor_of go.mod)" ] || modfile=$KUBERNETES_MINOR.mod
@@ -30,11 +30,12 @@ of() {
     containerd) module=github.com/containerd/containerd/v2 what=(. tool) links=(ctr) tags=urfave_cli_no_docs,no_btrfs,no_devmapper,no_zfs ;;
     coredns) module=github.com/coredns/coredns ;;
     cni) module=github.com/containernetworking/plugins what=(tool) ;;
-    *) die "$1 is none of kubernetes, etcd, containerd, coredns, cni" ;;
+    conformance) module=k8s.io/kubernetes tags=selinux,notest,grpcnotrace what=(tool) suite=k8s.io/kubernetes/test/e2e ;;
+    *) die "$1 is none of kubernetes, etcd, containerd, coredns, cni, conformance" ;;
     esac
     version=$(version_in "$here/components/$1/$modfile" "$module")
     case $1 in
-    kubernetes)
+    kubernetes | conformance)
         local package minor=${version#v1.}
         for package in k8s.io/client-go/pkg/version k8s.io/component-base/version; do
             stamps+=(-X "$package.gitVersion=$version" -X "$package.gitMajor=1" -X "$package.gitMinor=${minor%%.*}" -X "$package.gitTreeState=archive")
@@ -52,7 +53,7 @@ minors() { (cd "$here/components/kubernetes" && for file in *.mod; do minor_of "
 key_of() { # key_of NAME, after of: everything that goes in, the compiler too
     local folder=$here/components/$1
     {
-        echo "${what[*]} ${links[*]} $tags ${stamps[*]} ${flags[*]}"
+        echo "${what[*]}$suite ${links[*]} $tags ${stamps[*]} ${flags[*]}"
         (cd "$folder" && go version)
         cat "$folder/$modfile" "$folder/${modfile%.mod}.sum"
         cat "$folder"/*.go 2>/dev/null || true
@@ -91,12 +92,14 @@ build() { # build NAME PLACE
     cd "$here/components/$name"
     log "$name $version: fetching its source"
     local its=("${flags[@]}" -modfile="$modfile" -tags "$tags")
-    go list "${its[@]}" -deps -f '{{if .Stale}}{{.ImportPath}}{{end}}' "${what[@]}" >"$work/stale" 2>"$work/log" ||
+    go list "${its[@]}" -deps -f '{{if .Stale}}{{.ImportPath}}{{end}}' "${what[@]}" ${suite:+"$suite"} >"$work/stale" 2>"$work/log" ||
         { grep -v '^go: downloading' "$work/log" >&2; die "the source of $name was not had"; }
     total=$(grep -c . "$work/stale" || true)
     log "$name $version: compiling $total packages"
-    go build "${its[@]}" -v -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "${what[@]}" 2> >(progress "$total") </dev/null ||
+    go build "${its[@]}" -v -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "${what[@]}" ${suite:+"$suite"} 2> >(progress "$total") </dev/null ||
         die "$name was not built"
+    [ -z "$suite" ] || go test -c "${its[@]}" -vet=off -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "$suite" >&2 </dev/null ||
+        die "$suite was not built"
     for link in "${links[@]}"; do ln -s "$name" "$work/out/$link"; done
     echo "$version" >"$work/out/VERSION"
     chmod 755 "$work/out"
@@ -107,7 +110,7 @@ build() { # build NAME PLACE
 }
 
 # minutes NAME: of one processor, roughly; the build itself says better ones as it goes.
-minutes() { case $1 in kubernetes) echo 16 ;; containerd | coredns) echo 3 ;; *) echo 1 ;; esac; }
+minutes() { case $1 in kubernetes | conformance) echo 16 ;; containerd | coredns) echo 3 ;; *) echo 1 ;; esac; }
 
 missing=() left=0
 for name; do

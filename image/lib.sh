@@ -104,16 +104,40 @@ apt_source() {
         "$1" "$(debian_mirror)" "$2" "$3" "$keyring"
 }
 
-# debian_file SOURCES PACKAGE PATH: one file of a package of other sources than this machine's own.
+# apt_apart SOURCES WORK ARGUMENT...: apt-get with other sources than this machine's own, as if nothing were installed.
+apt_apart() {
+    local apart=(-o "Dir::Etc::SourceParts=$1" -o Dir::Etc::SourceList=/dev/null -o "Dir::State::Lists=$2/lists"
+        -o Dir::State::Status=/dev/null -o "Dir::Cache=$2")
+    mkdir -p "$2"/{lists,archives}/partial
+    quietly apt-get "${apart[@]}" update && quietly apt-get "${apart[@]}" "${@:3}"
+}
+
+# debian_file SOURCES PACKAGE PATH: one file of a package of such sources.
 debian_file() {
     local work
     work=$(mktemp -d)
-    mkdir -p "$work/lists/partial"
-    local apart=(-o "Dir::Etc::SourceParts=$1" -o Dir::Etc::SourceList=/dev/null -o "Dir::State::Lists=$work/lists" -o Dir::State::Status=/dev/null)
-    quietly apt-get "${apart[@]}" update
-    (cd "$work" && quietly apt-get "${apart[@]}" download "$2")
+    (cd "$work" && apt_apart "$1" "$work" download "$2")
     dpkg-deb --fsys-tarfile "$work/$2"_*.deb | tar -xO "./$3"
     rm -rf "$work"
+}
+
+# debian_unpacked PACKAGE...: prints a folder with the files of these packages of Debian 13 and of all they depend on. None is set up.
+debian_unpacked() {
+    local store=$cache_root/unpacked place work package
+    place=$store/$(echo "$*" | short_hash)
+    if [ ! -d "$place" ]; then
+        log "fetching $* from Debian"
+        mkdir -p "$store"
+        work=$(mktemp -d "$store/.unpacked.XXXXXX")
+        mkdir "$work/sources"
+        apt_source deb trixie main >"$work/sources/debian.sources"
+        apt_apart "$work/sources" "$work" install -y --download-only --no-install-recommends "$@" || { rm -rf "$work"; die "$* not had"; }
+        for package in "$work"/archives/*.deb; do dpkg-deb -x "$package" "$work/root" || die "$package was not unpacked"; done
+        mv -T "$work/root" "$place"
+        rm -rf "$work"
+        keep_newest 2 "$store"
+    fi
+    echo "$place"
 }
 
 # short_hash: sixteen hex digits for what is on stdin.

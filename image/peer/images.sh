@@ -3,7 +3,9 @@
 # very programs of the node image IMAGE. With REGISTRY, a URL, they share one layer with all programs and busybox, and are pushed
 # below k8s/ there, together with `tools:1`; it prints a line for each: name, tag and digest.
 set -euo pipefail
-. "$(dirname "$(readlink -f "$0")")/../lib.sh"
+here=$(dirname "$(readlink -f "$0")")
+. "$here/../lib.sh"
+. "$here/containers.sh"
 image=$(readlink -f "$1") kubernetes=$(readlink -f "$2") out=$(readlink -f "$3") registry=${4:-}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -11,32 +13,12 @@ trap 'rm -rf "$work"' EXIT
 usr_of "$image" "$work/usr.erofs"
 fsck.erofs --extract="$work/usr" "$work/usr.erofs" >/dev/null
 rm "$work/usr.erofs"
-libraries=usr/lib/x86_64-linux-gnu
+from=$work
 version=$(cat "$work/usr/lib/kubernetes/version")
 components=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy)
 
 # asked NAME: what kubeadm of that version asks for.
 asked() { "$kubernetes/kubeadm" config images list --kubernetes-version "$version" 2>/dev/null | grep "/$1:"; }
-
-# libraries_of ROOT FILE: copies what FILE is linked with, and what that is linked with, into ROOT.
-libraries_of() {
-    local root=$1 name
-    { readelf -dW "$2" 2>/dev/null || true; } | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p' | while read -r name; do
-        [ -e "$root/$libraries/$name" ] && continue
-        mkdir -p "$root/$libraries" "$root/usr/lib64"
-        cp -L "$work/$libraries/$name" "$root/$libraries/$name"
-        case $name in ld-linux*) cp -L "$work/$libraries/$name" "$root/usr/lib64/$name" ;; esac
-        libraries_of "$root" "$root/$libraries/$name"
-    done
-}
-
-# add ROOT FILE [PLACE]: a program of the node image, with its libraries.
-add() {
-    local root=$1 from=$work/$2 to=$1/${3:-$2}
-    mkdir -p "$(dirname "$to")"
-    cp -L "$from" "$to"
-    libraries_of "$root" "$from"
-}
 
 # Without these kube-proxy would only fail over and over, and take the processor from the others.
 add_tables() { # add_tables ROOT
@@ -57,46 +39,22 @@ add_pause() { # add_pause ROOT
 
 # pack ROOT: the one plain layer of what is archived next.
 pack() {
-    mkdir -p "$work/archive" "$1"/{etc,tmp,usr/bin,usr/lib,usr/lib64,usr/sbin}
-    for place in bin sbin lib lib64; do ln -sfn "usr/$place" "$1/$place"; done
-    tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -C "$1" -cf "$work/archive/layer.tar" .
-    packed=$(sha256sum <"$work/archive/layer.tar" | cut -d' ' -f1)
-    rm -rf "$1"
+    mkdir -p "$work/archive"
+    skeleton "$1"
+    layer "$1" "$work/archive/layer.tar"
 }
 
 # archive NAME ENTRY: a docker archive of that layer, named as kubeadm asks for it.
 archive() {
     local dir=$work/archive file=${1##*/}
-    printf '{"architecture":"amd64","os":"linux","config":{"Entrypoint":["%s"],"Env":["PATH=/usr/local/bin:/usr/sbin:/usr/bin"],"WorkingDir":"/"},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
-        "$2" "$packed" >"$dir/config.json"
+    configuration "{\"Entrypoint\":[\"$2\"],\"Env\":[\"PATH=/usr/local/bin:/usr/sbin:/usr/bin\"],\"WorkingDir\":\"/\"}" \
+        "$dir/layer.tar" >"$dir/config.json"
     printf '[{"Config":"config.json","RepoTags":["%s"],"Layers":["layer.tar"]}]' "$1" >"$dir/manifest.json"
     if [ -n "$registry" ]; then
-        push "$1" "$dir"
+        push "k8s/${1#*/}" "$dir/config.json" "$dir/layer.tar"
     else
         tar -C "$dir" -cf "$out/${file%%:*}.tar" manifest.json config.json layer.tar
     fi
-}
-
-# blob NAME FILE: pushes a file unless it is there, and prints its description.
-blob() {
-    local digest place
-    digest=sha256:$(sha256sum <"$2" | cut -d' ' -f1)
-    if ! curl -sfI "$registry/v2/$1/blobs/$digest" >/dev/null; then
-        place=$(curl -sfi -X POST "$registry/v2/$1/blobs/uploads/" | tr -d '\r' | sed -n 's/^[Ll]ocation: //p')
-        curl -sSf -H 'Content-Type: application/octet-stream' -T "$2" "$place&digest=$digest"
-    fi
-    printf '"size":%s,"digest":"%s"' "$(stat -c %s "$2")" "$digest"
-}
-
-push() { # push NAME FOLDER
-    local kind=application/vnd.docker name=k8s/${1#*/} tag config layer
-    tag=${name##*:} name=${name%:*}
-    config=$(blob "$name" "$2/config.json")
-    layer=$(blob "$name" "$2/layer.tar")
-    printf '{"schemaVersion":2,"mediaType":"%s.distribution.manifest.v2+json","config":{"mediaType":"%s.container.image.v1+json",%s},"layers":[{"mediaType":"%s.image.rootfs.diff.tar",%s}]}' \
-        $kind $kind "$config" $kind "$layer" >"$2/pushed.json"
-    curl -sSf -H "Content-Type: $kind.distribution.manifest.v2+json" -T "$2/pushed.json" "$registry/v2/$name/manifests/$tag"
-    echo "$name $tag sha256:$(sha256sum <"$2/pushed.json" | cut -d' ' -f1)"
 }
 
 root=$work/root

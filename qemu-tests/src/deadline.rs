@@ -46,12 +46,17 @@ pub struct Deadline {
 impl Deadline {
     /// `seconds` on the reference machine.
     pub fn new(seconds: u64, what: impl Into<String>) -> Self {
-        let what = what.into();
+        let deadline = Self::quiet(seconds, what);
+        eprintln!("waiting up to {} s for {}", deadline.seconds, deadline.what);
+        deadline
+    }
+
+    /// The same for one of many waits, whose progress is told as a whole.
+    pub(crate) fn quiet(seconds: u64, what: impl Into<String>) -> Self {
         let scaled = Duration::from_secs(seconds).mul_f64(factor());
-        eprintln!("waiting up to {} s for {what}", scaled.as_secs());
         Self {
             end: Instant::now() + scaled,
-            what,
+            what: what.into(),
             seconds: scaled.as_secs(),
         }
     }

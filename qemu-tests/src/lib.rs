@@ -2,6 +2,7 @@
 //! of real images by real QEMU, and in `netns` ones made of namespaces.
 
 mod command;
+pub mod conformance;
 mod deadline;
 mod emulation;
 mod lone;

@@ -1,4 +1,4 @@
-//! A registry on this host's loopback, filled with container images of the node image's own programs.
+//! A registry on this host's loopback, filled with container images that a script puts together.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -35,25 +35,28 @@ pub fn peer(script: &str) -> PathBuf {
 }
 
 impl Registry {
-    /// Starts it and fills it.
+    /// Starts it and fills it with the node image's own programs.
     pub fn filled(home: &Path, image: &Image) -> anyhow::Result<Self> {
         let kubernetes = std::env::var("KUBERNETES_BINARIES")
             .context("KUBERNETES_BINARIES is not set: run the stories by `just`")?;
+        let folder = image.folder().display().to_string();
+        let store = home.join("registry").display().to_string();
+        Self::filled_by(home, "images.sh", &[&folder, &kubernetes, &store])
+    }
+
+    /// Starts it and has a script fill it, whose last argument is its URL.
+    pub(crate) fn filled_by(home: &Path, script: &str, words: &[&str]) -> anyhow::Result<Self> {
         let port = crate::vm::free_port()?;
-        let store = home.join("registry");
-        std::fs::create_dir_all(&store)?;
-        let store = store.display().to_string();
+        std::fs::create_dir_all(home.join("registry"))?;
         let mut registry = Self {
             child: serve(home, port, "")?,
             port,
             images: Vec::new(),
         };
         registry.listens()?;
-        let folder = image.folder().display().to_string();
         let at = format!("http://127.0.0.1:{port}");
-        let words = [&folder, &kubernetes, &store, &at].map(String::as_str);
-        let made = run(&peer("images.sh"), &words, &[], 300)?;
-        ensure!(made.code == 0, "images.sh failed: {}", made.stderr);
+        let made = run(&peer(script), &[words, &[&at]].concat(), &[], 300)?;
+        ensure!(made.code == 0, "{script} failed: {}", made.stderr);
         registry.images = made.stdout.lines().filter_map(pushed).collect();
         Ok(registry)
     }

@@ -1,0 +1,166 @@
+//! What became of each test, kept as files: `passed/017.log` with `passed/017.xml`, and `failed/017.log`.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use super::suite::Test;
+use crate::put;
+
+/// The results of one image.
+#[derive(Debug)]
+pub struct Results(PathBuf);
+
+impl Results {
+    /// Those in this folder, which is made where it is missing.
+    pub fn at(folder: &Path) -> anyhow::Result<Self> {
+        for part in ["passed", "failed", "running"] {
+            let part = folder.join(part);
+            std::fs::create_dir_all(&part).with_context(|| format!("make {}", part.display()))?;
+        }
+        Ok(Self(folder.to_owned()))
+    }
+
+    pub(super) fn file(&self, part: &str, test: &Test, kind: &str) -> PathBuf {
+        self.0.join(format!("{part}/{:03}.{kind}", test.number))
+    }
+
+    /// Whether it has passed.
+    pub fn has_passed(&self, test: &Test) -> bool {
+        self.file("passed", test, "xml").exists()
+    }
+
+    fn has_failed(&self, test: &Test) -> bool {
+        self.file("failed", test, "log").exists()
+    }
+
+    /// Keeps how a test ended, and tells whether it passed: its process ended well, and its report says that it ran.
+    pub(super) fn keep(&self, test: &Test, log: &str, ended_well: bool) -> anyhow::Result<bool> {
+        let path = self.file("running", test, "xml");
+        let report = std::fs::read_to_string(&path).unwrap_or_default();
+        let Some(case) = passed_case(&report).filter(|_| ended_well) else {
+            let _ = std::fs::remove_file(&path);
+            return put(&self.file("failed", test, "log"), log).map(|()| false);
+        };
+        put(&self.file("passed", test, "log"), log)?;
+        put(&path, case)?;
+        // In one step: whatever interrupts the run, a test has passed or not.
+        std::fs::rename(&path, self.file("passed", test, "xml"))?;
+        Ok(true)
+    }
+
+    /// Writes `e2e.log` and `junit_01.xml` of these tests, and returns the log's last words. A failure is not forgotten because
+    /// the test passed later.
+    pub fn report(&self, tests: &[Test]) -> anyhow::Result<String> {
+        let (mut log, mut cases, mut words) = (String::new(), String::new(), String::new());
+        let (mut passed, mut failed) = (0, 0);
+        for test in tests {
+            let read = |part, kind| std::fs::read_to_string(self.file(part, test, kind));
+            let (name, failure) = (&test.name, self.file("failed", test, "log"));
+            if self.has_passed(test) {
+                passed += 1;
+                log += &read("passed", "log")?;
+                writeln!(cases, "{}", read("passed", "xml")?)?;
+                if self.has_failed(test) {
+                    writeln!(words, "failed before: {name}\n  {}", failure.display())?;
+                }
+            } else if self.has_failed(test) {
+                failed += 1;
+                log += &read("failed", "log")?;
+                writeln!(words, "failed: {name}\n  {}", failure.display())?;
+                cases += &other_case(test, "failed", "failure");
+            } else {
+                cases += &other_case(test, "skipped", "skipped");
+            }
+        }
+        let (all, skipped) = (tests.len(), tests.len() - passed - failed);
+        writeln!(
+            words,
+            "{passed} of {all} passed, {failed} failed, {skipped} not run: e2e.log and junit_01.xml are in {}",
+            self.0.display()
+        )?;
+        put(&self.0.join("e2e.log"), &(log + &words))?;
+        let junit = format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites tests=\"{all}\" failures=\"{failed}\">\n\
+             <testsuite name=\"Kubernetes e2e suite\" tests=\"{all}\" failures=\"{failed}\" skipped=\"{skipped}\">\n\
+             {cases}</testsuite>\n</testsuites>\n"
+        );
+        put(&self.0.join("junit_01.xml"), &junit)?;
+        Ok(words)
+    }
+}
+
+/// Of ginkgo's report the one test that ran, if it passed. All others are in it as skipped.
+fn passed_case(report: &str) -> Option<&str> {
+    const END: &str = "</testcase>";
+    let cases = report.match_indices("<testcase name=\"[It] ");
+    let mut ran = cases.filter_map(|(at, _)| {
+        let case = &report[at..];
+        let case = &case[..case.find(END)? + END.len()];
+        let (tag, _) = case.split_once('>')?;
+        (!tag.contains(" status=\"skipped\"")).then(|| (case, tag.contains(" status=\"passed\"")))
+    });
+    match (ran.next(), ran.next()) {
+        (Some((case, true)), None) => Some(case),
+        _ => None,
+    }
+}
+
+fn other_case(test: &Test, status: &str, element: &str) -> String {
+    let name = test.name.replace('&', "&amp;").replace('<', "&lt;");
+    let name = name.replace('"', "&quot;");
+    format!("<testcase name=\"[It] {name}\" status=\"{status}\"><{element}/></testcase>\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn case(name: &str, status: &str) -> String {
+        format!("<testcase name=\"{name}\" status=\"{status}\" time=\"1\"></testcase>")
+    }
+
+    fn test(number: usize, name: &str) -> Test {
+        let name = name.to_owned();
+        Test { number, name }
+    }
+
+    #[test]
+    fn only_a_test_that_ran_alone_and_passed_has_passed() {
+        let around = case("[SynchronizedBeforeSuite]", "passed") + &case("[It] a", "skipped");
+        let passed = case("[It] b", "passed");
+        assert_eq!(passed_case(&(around.clone() + &passed)), Some(&*passed));
+        assert_eq!(passed_case(&around), None, "skipped");
+        assert_eq!(passed_case(&passed.repeat(2)), None, "two of a name");
+        assert_eq!(passed_case(&case("[It] b", "timedout")), None);
+        assert_eq!(passed_case(&passed[..passed.len() - 1]), None, "cut");
+    }
+
+    #[test]
+    fn a_run_goes_on_where_the_last_one_was_and_remembers_its_failures() {
+        let folder = tempfile::tempdir().unwrap();
+        let tests = [test(1, "a"), test(2, "b"), test(3, "<c> & \"d\"")];
+        let ends = |test: &Test, well: bool| {
+            let results = Results::at(folder.path()).unwrap();
+            let report = case(&format!("[It] {}", test.name), "passed");
+            put(&results.file("running", test, "xml"), &report).unwrap();
+            results.keep(test, "its log\n", well).unwrap()
+        };
+        assert!(ends(&tests[0], true));
+        assert!(!ends(&tests[1], false));
+
+        let results = Results::at(folder.path()).unwrap();
+        let passed = tests.each_ref().map(|test| results.has_passed(test));
+        assert_eq!(passed, [true, false, false]);
+        let words = results.report(&tests).unwrap();
+        assert!(words.contains("1 of 3 passed, 1 failed, 1 not run"));
+        let junit = std::fs::read_to_string(folder.path().join("junit_01.xml")).unwrap();
+        assert!(junit.contains("[It] &lt;c> &amp; &quot;d&quot;\" status=\"skipped\""));
+
+        assert!(ends(&tests[1], true));
+        let words = results.report(&tests).unwrap();
+        assert!(words.starts_with("failed before: b\n"), "{words}");
+        assert!(words.contains("2 of 3 passed, 0 failed"), "{words}");
+    }
+}

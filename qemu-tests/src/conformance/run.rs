@@ -1,0 +1,95 @@
+//! Tests run side by side, and after them those that need the cluster for themselves.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use anyhow::{anyhow, ensure};
+
+use super::results::Results;
+use super::suite::{Suite, Test};
+use crate::{Deadline, run_quietly};
+
+/// After so many seconds ginkgo ends a test and clears up behind it. The longest waits ten minutes for etcd's compaction.
+const LONGEST: u64 = 1800;
+
+/// The cluster that tests are run on.
+#[derive(Debug)]
+pub struct Target {
+    /// An administrator's.
+    pub kubeconfig: PathBuf,
+    /// The words before a program that is to reach the cluster.
+    pub seat: Vec<String>,
+    /// Whether its nodes run pods; the suite waits for the system's where they do.
+    pub runs_pods: bool,
+    /// How many tests it bears at a time.
+    pub at_once: usize,
+}
+
+/// Runs each of these tests once, says a line for each, and fails if one does.
+pub fn run(suite: &Suite, tests: &[Test], on: &Target, results: &Results) -> anyhow::Result<()> {
+    let (serial, mut others): (Vec<_>, Vec<_>) = tests.iter().partition(|test| test.is_serial());
+    // Neighbours in the list load the same machine in the same way.
+    others.sort_by_key(|test| (!test.name.contains("[Slow]"), test.number.reverse_bits()));
+    let (ended, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let one = |test: &Test| {
+        let began = Instant::now();
+        let (log, ended_well) = process(suite, test, on, results);
+        let passed = results.keep(test, &log, ended_well)?;
+        let count = ended.fetch_add(1, Ordering::Relaxed) + 1;
+        let (all, took) = (tests.len(), began.elapsed().as_secs());
+        let word = if passed { "passed" } else { "FAILED" };
+        eprintln!("{count}/{all} {word} in {took} s: {}", test.name);
+        if !passed {
+            failed.fetch_add(1, Ordering::Relaxed);
+            eprintln!("  {}", results.file("failed", test, "log").display());
+        }
+        Ok(())
+    };
+    side_by_side(&others, on.at_once, &one)?;
+    side_by_side(&serial, 1, &one)?;
+    let failed = failed.into_inner();
+    ensure!(failed == 0, "{failed} of {} tests failed", tests.len());
+    Ok(())
+}
+
+fn side_by_side(
+    tests: &[&Test],
+    at_once: usize,
+    one: &(impl Fn(&Test) -> anyhow::Result<()> + Sync),
+) -> anyhow::Result<()> {
+    let next = AtomicUsize::new(0);
+    let work = || std::iter::from_fn(|| tests.get(next.fetch_add(1, Ordering::Relaxed)).copied());
+    std::thread::scope(|threads| {
+        let workers: Vec<_> = (0..at_once)
+            .map(|_| threads.spawn(|| work().try_for_each(one)))
+            .collect();
+        let mut workers = workers.into_iter();
+        workers.try_for_each(|worker| worker.join().map_err(|_| anyhow!("a worker panicked"))?)
+    })
+}
+
+/// What a test's process said, and whether it ended well.
+fn process(suite: &Suite, test: &Test, on: &Target, results: &Results) -> (String, bool) {
+    let report = results.file("running", test, "xml");
+    let mut words = vec!["--pdeathsig".to_owned(), "KILL".to_owned()];
+    words.extend(on.seat.iter().cloned());
+    words.extend([
+        suite.folder.join("e2e.test").display().to_string(),
+        format!("--kubeconfig={}", on.kubeconfig.display()),
+        format!("--ginkgo.focus={}", test.pattern()),
+        format!("--ginkgo.junit-report={}", report.display()),
+        format!("--ginkgo.timeout={LONGEST}s"),
+    ]);
+    let always = "--provider=skeleton --disable-log-dump --ginkgo.v --ginkgo.no-color --ginkgo.silence-skips";
+    words.extend(always.split(' ').map(str::to_owned));
+    words.extend((!on.runs_pods).then(|| "--allowed-not-ready-nodes=-1".to_owned()));
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    // kubectl keeps what it has discovered in its home.
+    let home = on.kubeconfig.parent().map(|home| ("HOME", home));
+    let deadline = Deadline::quiet(LONGEST + 300, "its end");
+    match run_quietly(Path::new("setpriv"), &words, home.as_slice(), &deadline) {
+        Ok(ran) => (ran.stdout + &ran.stderr, ran.code == 0),
+        Err(error) => (format!("{}: {error:#}\n", test.name), false),
+    }
+}

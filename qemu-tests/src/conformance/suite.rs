@@ -1,0 +1,112 @@
+//! Upstream's test program, and the conformance tests in it.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+use crate::{Deadline, peer, run_quietly};
+
+/// The suite of the Kubernetes that images have.
+#[derive(Debug)]
+pub struct Suite {
+    pub(super) folder: PathBuf,
+    /// All of them, as upstream lists them.
+    pub tests: Vec<Test>,
+}
+
+/// One conformance test.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Test {
+    /// Its place in upstream's list, from 1.
+    pub number: usize,
+    /// Its whole name.
+    pub name: String,
+}
+
+impl Test {
+    /// Whether it needs the cluster for itself.
+    pub(super) fn is_serial(&self) -> bool {
+        self.name.contains("[Serial]") || self.name.contains("[Disruptive]")
+    }
+
+    /// What ginkgo finds it by.
+    pub(super) fn pattern(&self) -> String {
+        format!(r"\Q{}\E$", self.name)
+    }
+}
+
+impl Suite {
+    /// Finds it where the recipe has built it.
+    pub fn built() -> anyhow::Result<Self> {
+        let ask = |program: &Path, word: &str, deadline: Deadline| {
+            let ran = run_quietly(program, &[word], &[], &deadline)?;
+            ensure!(ran.code == 0, "{}: {}", program.display(), ran.stderr);
+            Ok(ran.stdout)
+        };
+        let built = Deadline::new(60, "the suite that the recipe builds");
+        let folder = ask(&peer("../components.sh"), "conformance", built)?;
+        let folder = PathBuf::from(folder.trim_end());
+        let version = std::fs::read_to_string(folder.join("VERSION"))?;
+        let (version, image) = (version.trim(), std::env::var("KUBERNETES_VERSION"));
+        let image = image.context("KUBERNETES_VERSION is not set: run the recipe")?;
+        let minor = |version: &str| version.split('.').nth(1).map(str::to_owned);
+        ensure!(
+            minor(version) == minor(&image),
+            "the suite is that of Kubernetes {version}, and the image has {image}: \
+             see image/components/conformance/go.mod"
+        );
+        let listed = Deadline::new(60, "the suite to list its tests");
+        let listed = ask(&folder.join("e2e.test"), "--list-conformance-tests", listed)?;
+        let listed: Vec<Value> = serde_saphyr::from_str(&listed)?;
+        let test = |(entry, number): (&Value, usize)| {
+            let name = entry["codename"].as_str().context("a test without a name");
+            name.map(str::to_owned).map(|name| Test { number, name })
+        };
+        let tests = listed.iter().zip(1..).map(test).collect::<Result<_, _>>()?;
+        Ok(Self { folder, tests })
+    }
+
+    /// Those whose name has one of these pieces in it. Each piece has to find one.
+    pub fn named<'a>(
+        &self,
+        pieces: impl IntoIterator<Item = &'a str>,
+    ) -> anyhow::Result<Vec<Test>> {
+        let mut found = Vec::new();
+        for piece in pieces {
+            let before = found.len();
+            let tests = self.tests.iter().filter(|test| test.name.contains(piece));
+            found.extend(tests.cloned());
+            ensure!(
+                found.len() > before,
+                "no conformance test has {piece:?} in its name; `{} --list-conformance-tests` shows them",
+                self.folder.join("e2e.test").display()
+            );
+        }
+        found.sort_by_key(|test| test.number);
+        found.dedup();
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_focus_finds_each_test_once_and_none_is_an_error() {
+        let names = ["DNS for pods", "DNS for services", "Subpath"];
+        let tests = names.iter().zip(1..).map(|(name, number)| Test {
+            number,
+            name: (*name).to_owned(),
+        });
+        let suite = Suite {
+            folder: PathBuf::new(),
+            tests: tests.collect(),
+        };
+        assert_eq!(suite.named([""]).unwrap(), suite.tests);
+        assert_eq!(suite.named(["services", "DNS"]).unwrap(), suite.tests[..2]);
+        let error = suite.named(["DNS", "subpath"]).unwrap_err().to_string();
+        assert!(error.contains("\"subpath\""), "{error}");
+    }
+}
