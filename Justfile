@@ -83,8 +83,9 @@ stories-ha: (releases "0.0.1") (booted "stories-ha")
 
 # Kubernetes' conformance tests on two booted machines: those that have not passed on this image yet, and of them those whose name has one of the words of FOCUS, as in 'DNS|Subpath'.
 conformance $FOCUS="": suite registry image qemu nextest
-    MACHINED_IMAGE="{{ cache }}/current-image" MACHINECTL="$PWD/target/{{ profile }}/machinectl" STORY_LOGS="{{ cache }}/stories" \
-        CONFORMANCE_RESULTS="{{ cache }}/conformance" image/programs.sh cargo nextest run -p qemu-tests --profile conformance --no-capture
+    MACHINED_IMAGE="{{ cache }}/current-image" MACHINED="$PWD/target/{{ profile }}/machined" MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
+        STORY_LOGS="{{ cache }}/stories" CONFORMANCE_RESULTS="{{ cache }}/conformance" \
+        image/programs.sh cargo nextest run -p qemu-tests --profile conformance --no-capture
 
 # The minors before the newest that are supported, on real parts: adapters, machines made of namespaces, and a booted one.
 minors *minors="1.36 1.35":

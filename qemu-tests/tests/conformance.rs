@@ -1,10 +1,13 @@
 //! Kubernetes' whole conformance suite, or what of it has not passed on this image yet.
 
+use std::panic::resume_unwind;
 use std::path::Path;
 
 use anyhow::Context;
-use qemu_tests::conformance::{Results, Suite, TwoNodes, run};
-use qemu_tests::{Image, Workshop};
+use qemu_tests::conformance::{Results, Suite, on_booted, on_namespaces};
+use qemu_tests::{Image, emulated};
+
+const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 
 #[test]
 fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
@@ -20,16 +23,22 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
     let wanted = tests.len();
     tests.retain(|test| !results.has_passed(test));
     eprintln!("{} of {wanted} tests are left to pass", tests.len());
-    let mut ran = Ok(());
-    if !tests.is_empty() {
-        let shop = Workshop::new("conformance")?;
-        let cluster = TwoNodes::ready(&image, &shop, &suite)?;
-        ran = run(&suite, &tests, &cluster.target, &results);
-        drop(cluster);
-        if ran.is_ok() {
-            shop.done();
-        }
-    }
+    // An emulated API server is what all tests would wait for, and its five minutes to a compaction are half an hour.
+    let without_pods = suite.without_pods()?;
+    let (api, rest): (Vec<_>, Vec<_>) = tests
+        .into_iter()
+        .partition(|test| emulated() && without_pods.contains(test));
+    let (api, rest) = std::thread::scope(|threads| {
+        let api = threads.spawn(|| match api.is_empty() {
+            true => Ok(()),
+            false => on_namespaces((DOUBLE, &["cp1"]), &suite, &api, &results),
+        });
+        let rest = match rest.is_empty() {
+            true => Ok(()),
+            false => on_booted(("conformance", &image), &suite, &rest, &results),
+        };
+        (api.join().unwrap_or_else(|why| resume_unwind(why)), rest)
+    });
     eprint!("{}", results.report(&suite.tests)?);
-    ran
+    api.and(rest)
 }

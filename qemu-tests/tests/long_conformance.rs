@@ -2,19 +2,16 @@
 //! kube-proxy, volumes and security contexts.
 
 use anyhow::ensure;
-use qemu_tests::conformance::{Results, Suite, TwoNodes, run};
+use qemu_tests::conformance::{Results, Suite, on_booted};
 use qemu_tests::{Image, Workshop};
 
 #[test]
 fn thirty_conformance_tests_pass() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("thirty")?);
-    let suite = Suite::built()?;
+    let (suite, shop) = (Suite::built()?, Workshop::new("thirty-results")?);
     let tests = suite.named(include_str!("long_conformance/thirty.txt").lines())?;
     ensure!(tests.len() == 30, "the list names {}", tests.len());
-    let results = Results::at(&shop.path().join("results"))?;
-    let cluster = TwoNodes::ready(&image, &shop, &suite)?;
-    run(&suite, &tests, &cluster.target, &results)?;
-    drop(cluster);
+    let results = Results::at(shop.path())?;
+    on_booted(("thirty", &Image::from_env()?), &suite, &tests, &results)?;
     shop.done();
     Ok(())
 }

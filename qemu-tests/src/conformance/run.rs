@@ -15,31 +15,47 @@ const LONGEST: u64 = 1800;
 
 /// The cluster that tests are run on.
 #[derive(Debug)]
-pub struct Target {
+pub(super) struct Target {
+    /// What its machines are, for the lines of progress.
+    pub(super) name: &'static str,
     /// An administrator's.
-    pub kubeconfig: PathBuf,
+    pub(super) kubeconfig: PathBuf,
     /// The words before a program that is to reach the cluster.
-    pub seat: Vec<String>,
-    /// Whether its nodes run pods; the suite waits for the system's where they do.
-    pub runs_pods: bool,
+    pub(super) seat: Vec<String>,
+    /// Whether its nodes run pods; where they do, the suite counts them and waits for the system's pods.
+    pub(super) runs_pods: bool,
     /// How many tests it bears at a time.
-    pub at_once: usize,
+    pub(super) at_once: usize,
 }
 
 /// Runs each of these tests once, says a line for each, and fails if one does.
-pub fn run(suite: &Suite, tests: &[Test], on: &Target, results: &Results) -> anyhow::Result<()> {
-    let (serial, mut others): (Vec<_>, Vec<_>) = tests.iter().partition(|test| test.is_serial());
+pub(super) fn run(
+    suite: &Suite,
+    tests: &[Test],
+    on: &Target,
+    results: &Results,
+) -> anyhow::Result<()> {
+    let (serial, others): (Vec<_>, Vec<_>) = tests.iter().partition(|test| test.is_serial());
+    // They wait but 30 s for the control plane's kube-proxy, which has no share of a processor that others want.
+    let hasty = |test: &&Test| test.name.contains("Webhook");
+    let (hasty, mut others): (Vec<_>, Vec<_>) = others.into_iter().partition(hasty);
     // Neighbours in the list load the same machine in the same way.
     others.sort_by_key(|test| (!test.name.contains("[Slow]"), test.number.reverse_bits()));
     let (ended, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let one = |test: &Test| {
         let began = Instant::now();
         let (log, ended_well) = process(suite, test, on, results);
+        // No test is to blame, and all others would end the same way.
+        let begun = !log.contains("[SynchronizedBeforeSuite] [FAILED]");
+        ensure!(begun, "the suite does not take the cluster:\n{log}");
         let passed = results.keep(test, &log, ended_well)?;
         let count = ended.fetch_add(1, Ordering::Relaxed) + 1;
         let (all, took) = (tests.len(), began.elapsed().as_secs());
         let word = if passed { "passed" } else { "FAILED" };
-        eprintln!("{count}/{all} {word} in {took} s: {}", test.name);
+        eprintln!(
+            "{} {count}/{all} {word} in {took} s: {}",
+            on.name, test.name
+        );
         if !passed {
             failed.fetch_add(1, Ordering::Relaxed);
             eprintln!("  {}", results.file("failed", test, "log").display());
@@ -47,6 +63,7 @@ pub fn run(suite: &Suite, tests: &[Test], on: &Target, results: &Results) -> any
         Ok(())
     };
     side_by_side(&others, on.at_once, &one)?;
+    side_by_side(&hasty, on.at_once.div_ceil(3), &one)?;
     side_by_side(&serial, 1, &one)?;
     let failed = failed.into_inner();
     ensure!(failed == 0, "{failed} of {} tests failed", tests.len());
@@ -83,7 +100,9 @@ fn process(suite: &Suite, test: &Test, on: &Target, results: &Results) -> (Strin
     ]);
     let always = "--provider=skeleton --disable-log-dump --ginkgo.v --ginkgo.no-color --ginkgo.silence-skips";
     words.extend(always.split(' ').map(str::to_owned));
-    words.extend((!on.runs_pods).then(|| "--allowed-not-ready-nodes=-1".to_owned()));
+    if !on.runs_pods {
+        words.extend(["--allowed-not-ready-nodes=-1", "--num-nodes=1"].map(str::to_owned));
+    }
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     // kubectl keeps what it has discovered in its home.
     let home = on.kubeconfig.parent().map(|home| ("HOME", home));

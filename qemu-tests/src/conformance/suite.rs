@@ -67,6 +67,11 @@ impl Suite {
         Ok(Self { folder, tests })
     }
 
+    /// Those that are about the API alone: no pod has to run for them.
+    pub fn without_pods(&self) -> anyhow::Result<Vec<Test>> {
+        self.named(include_str!("no-pods.txt").lines())
+    }
+
     /// Those whose name has one of these pieces in it. Each piece has to find one.
     pub fn named<'a>(
         &self,

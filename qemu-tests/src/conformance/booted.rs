@@ -1,0 +1,100 @@
+//! The cluster that the suite wants: two booted nodes that take pods, and a registry with its images.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use super::results::Results;
+use super::run::{Target, run};
+use super::suite::{Suite, Test};
+use crate::{
+    Image, Lan, Machine, REGISTRY, Registry, Spec, Workshop, enrolment, gen_config_to_boot,
+    kubectl, machinectl, put, ready_kubeconfig, settled,
+};
+
+/// Boots a control plane and a worker for the story of this name, and runs the tests on them.
+pub fn on_booted(
+    (story, image): (&str, &Image),
+    suite: &Suite,
+    tests: &[Test],
+    results: &Results,
+) -> anyhow::Result<()> {
+    let (at_once, shop) = (at_once()?, Workshop::new(story)?);
+    let home = shop.path();
+    let programs = suite.folder.display().to_string();
+    let registry = Registry::filled_by(home, "conformance.sh", &[&programs])?;
+    let words = "--name demo --endpoint 10.5.0.11:6443 --control-planes cp1 --workers w1 \
+                 --cert-sans 127.0.0.1 --node-subnets 10.5.0.0/24 \
+                 --allow-scheduling-on-control-planes";
+    let words: Vec<_> = words.split_whitespace().collect();
+    let documents = gen_config_to_boot(home, "demo", &words)?;
+    let lan = Lan::new()?;
+    let boot = |name: &str, address: &str| {
+        let anchor = enrolment(home, &documents, name)?;
+        let spec = Spec {
+            name: name.to_owned(),
+            credentials: vec![("machined.enrolment".to_owned(), anchor)],
+            lan: Some(lan.clone()),
+            registry: Some(registry.port),
+            ..Spec::default()
+        };
+        wire(&documents.join(format!("{name}.yaml")), &spec, address)?;
+        Machine::boot(image, &shop, &spec)
+    };
+    let machines = [boot("cp1", "10.5.0.11")?, boot("w1", "10.5.0.12")?];
+    let enrol = |name: &str, machine: &Machine| {
+        machine.console("machined: maintenance", 120)?;
+        let node = format!("{name}={}", machine.api);
+        let config = documents.join(format!("{name}.yaml")).display().to_string();
+        machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
+        machine.console(&format!("{name} serves the machine API"), 120)?;
+        anyhow::Ok(node)
+    };
+    let cp1 = enrol("cp1", &machines[0])?;
+    machinectl(home, &["bootstrap", "-n", &cp1], 60)?;
+    let w1 = enrol("w1", &machines[1])?;
+    settled(home, &cp1)?;
+    settled(home, &w1)?;
+    let kubeconfig = ready_kubeconfig(home, &machines[0], &cp1)?;
+    let ready = ["wait", "--for=condition=Ready", "node/w1", "--timeout=-1s"];
+    kubectl(&kubeconfig, &ready, 330)?;
+    let target = Target {
+        name: "booted",
+        kubeconfig,
+        seat: Vec::new(),
+        runs_pods: true,
+        at_once,
+    };
+    run(suite, tests, &target, results)?;
+    drop((machines, registry));
+    shop.done();
+    Ok(())
+}
+
+fn at_once() -> anyhow::Result<usize> {
+    let Ok(said) = std::env::var("CONFORMANCE_AT_ONCE") else {
+        return Ok(6);
+    };
+    let number = said.parse().ok().filter(|number| (1..=64).contains(number));
+    number.with_context(|| format!("CONFORMANCE_AT_ONCE={said}: give a number from 1 to 64"))
+}
+
+/// Tells a document of the network between the two, and that every image is in the registry. The default route leads nowhere, as
+/// QEMU is told; without one the API server would not try a Service's address, and so reach no webhook.
+fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
+    let text = std::fs::read_to_string(config)?;
+    let machine = format!(
+        "machine:
+  network:
+    interfaces:
+      - {{hardwareAddress: \"{}\", addresses: [{address}/24]}}
+      - {{name: \"en*\", dhcp: true, routes: [{{to: default, via: 10.0.2.2}}]}}
+  containerd:
+    registryMirrors: {{\"*\": {{endpoints: [\"{REGISTRY}\"]}}}}
+",
+        spec.mac()
+    );
+    let wired = text.replacen("machine:\n", &machine, 1);
+    ensure!(wired != text, "the config has changed its shape");
+    put(config, &wired)
+}
