@@ -57,6 +57,8 @@ quietly openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -days 365 
 chmod 644 "$root/localhost.key"
 { tar -xOf "$work/busybox.tar" ./etc/passwd; echo 'user-defined-in-image:x:1000:1000::/home:/bin/sh'; } >"$root/etc/passwd"
 { tar -xOf "$work/busybox.tar" ./etc/group; printf 'user-defined-in-image:x:1000:\ngroup-defined-in-image:x:50000:user-defined-in-image\n'; } >"$root/etc/group"
+# The test of image volumes knows a lower layer by these words.
+echo 'NAME="In the place of Alpine Linux"' >"$root/etc/os-release"
 made agnhost
 
 for animal in kitten nautilus; do
