@@ -8,8 +8,8 @@ use super::results::Results;
 use super::run::{Target, run};
 use super::suite::{Suite, Test};
 use crate::{
-    Image, Lan, Machine, REGISTRY, Registry, Spec, Workshop, enrolment, gen_config_to_boot,
-    kubectl, machinectl, put, ready_kubeconfig, settled,
+    Image, Lan, Machine, REGISTRY, Registry, Spec, Workshop, emulated, enrolment,
+    gen_config_to_boot, kubectl, machinectl, put, ready_kubeconfig, settled,
 };
 
 /// Boots a control plane and a worker for the story of this name, and runs the tests on them.
@@ -83,9 +83,14 @@ fn at_once() -> anyhow::Result<usize> {
 /// QEMU is told; without one the API server would not try a Service's address, and so reach no webhook.
 fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config)?;
+    // Tests wait four of the host's minutes for a volume to change, and one minute of a busy emulated kubelet is longer.
+    let kubelet = match emulated() {
+        true => "  kubelet: {extraConfig: {syncFrequency: 10s}}\n",
+        false => "",
+    };
     let machine = format!(
         "machine:
-  network:
+{kubelet}  network:
     interfaces:
       - {{hardwareAddress: \"{}\", addresses: [{address}/24]}}
       - {{name: \"en*\", dhcp: true, routes: [{{to: default, via: 10.0.2.2}}]}}
