@@ -26,9 +26,10 @@ impl Results {
         self.0.join(format!("{part}/{:03}.{kind}", test.number))
     }
 
-    /// Whether it has passed.
+    /// Whether it has passed. A result that a power cut has torn is none.
     pub fn has_passed(&self, test: &Test) -> bool {
-        self.file("passed", test, "xml").exists()
+        let case = std::fs::read_to_string(self.file("passed", test, "xml"));
+        case.is_ok_and(|case| passed_case(&case).is_some())
     }
 
     fn has_failed(&self, test: &Test) -> bool {
@@ -162,5 +163,8 @@ mod tests {
         let words = results.report(&tests).unwrap();
         assert!(words.starts_with("failed before: b\n"), "{words}");
         assert!(words.contains("2 of 3 passed, 0 failed"), "{words}");
+
+        put(&results.file("passed", &tests[0], "xml"), "").unwrap();
+        assert!(!results.has_passed(&tests[0]), "torn");
     }
 }
