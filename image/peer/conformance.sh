@@ -34,6 +34,14 @@ image() {
 
 skeleton "$root"
 add "$root" usr/bin/busybox
+# One test knows ash's own words. Another wants a variable with a hyphen passed on, which Debian has taken out of ash.
+add "$root" usr/bin/bash
+cat >"$root/usr/bin/sh" <<'END'
+#!/bin/bash
+while IFS= read -rd '' variable; do [[ $variable =~ ^[A-Za-z_][A-Za-z0-9_]*= ]] || exec -a sh /bin/bash "$@"; done </proc/self/environ
+exec -a "$0" /bin/busybox "$@"
+END
+chmod 755 "$root/usr/bin/sh"
 for program in $("$from/usr/bin/busybox" --list); do [ -e "$root/usr/bin/$program" ] || ln -s busybox "$root/usr/bin/$program"; done
 mkdir -p "$root"/{home,root,run,var/log}
 ln -s ../run "$root/var/run"
@@ -44,7 +52,7 @@ printf 'hosts: files dns\n' >"$root/etc/nsswitch.conf"
 made busybox
 
 # The shell is bash: Debian's busybox prefers its own nc and nslookup to those beside it, and dash drops variables with a hyphen.
-for program in bash curl dig getent nslookup ss; do add "$root" "usr/bin/$program"; done
+for program in curl dig getent nslookup ss; do add "$root" "usr/bin/$program"; done
 add "$root" usr/bin/nc.openbsd usr/bin/nc
 add "$root" usr/bin/socat1 usr/bin/socat
 ln -s bash "$root/usr/bin/sh"

@@ -37,7 +37,8 @@ pub(super) fn run(
 ) -> anyhow::Result<()> {
     let (serial, others): (Vec<_>, Vec<_>) = tests.iter().partition(|test| test.is_serial());
     // They wait but 30 s for the control plane's kube-proxy, which has no share of a processor that others want.
-    let hasty = |test: &&Test| test.name.contains("Webhook");
+    let calls_a_webhook = ["Webhook", "CustomResourceFieldSelectors"];
+    let hasty = |test: &&Test| calls_a_webhook.iter().any(|word| test.name.contains(word));
     let (hasty, mut others): (Vec<_>, Vec<_>) = others.into_iter().partition(hasty);
     // Neighbours in the list load the same machine in the same way.
     others.sort_by_key(|test| (!test.name.contains("[Slow]"), test.number.reverse_bits()));
