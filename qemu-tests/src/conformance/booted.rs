@@ -83,9 +83,10 @@ fn at_once() -> anyhow::Result<usize> {
 /// QEMU is told; without one the API server would not try a Service's address, and so reach no webhook.
 fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config)?;
-    // Tests wait four of the host's minutes for a volume to change, and one minute of a busy emulated kubelet is longer.
+    // Tests wait four of the host's minutes for a volume to change, and one minute of a busy emulated kubelet is longer. Those of the
+    // garbage collector fill half of the nodes' places for pods, and give it 90 s.
     let kubelet = match emulated() {
-        true => "  kubelet: {extraConfig: {syncFrequency: 10s}}\n",
+        true => "  kubelet: {extraConfig: {syncFrequency: 10s, maxPods: 30}}\n",
         false => "",
     };
     let machine = format!(
