@@ -63,7 +63,7 @@ pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> Ren
     if let Some(mtu) = mtu.filter(|mtu| *mtu != USUAL_MTU) {
         network["plugins"][0]["mtu"] = mtu.into();
     }
-    RenderedFile::public(format!("{CNI_CONFIG}/10-bridge.conflist"), pretty(&network))
+    RenderedFile::private(format!("{CNI_CONFIG}/10-bridge.conflist"), pretty(&network))
 }
 
 /// CNI takes JSON only. `{:#}` is serde_json's indented form.

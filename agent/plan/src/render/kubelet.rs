@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::args::Args;
 use super::marks::{first_taints, kubelet_may_set};
-use super::static_pods::{FLEXVOLUMES, is_dual};
+use super::static_pods::{CIPHER_SUITES, FLEXVOLUMES, is_dual};
 use super::{MANIFESTS, PKI, egress, gates, join, to_yaml};
 use crate::address::choose_second_ip;
 use crate::facts::HostFacts;
@@ -71,7 +71,7 @@ pub fn kubelet(
         .map(|flag| escape(&flag))
         .collect::<Vec<_>>();
     let mut files = vec![
-        RenderedFile::public(CONFIG, counted(config) + &to_yaml(&configuration)),
+        RenderedFile::private(CONFIG, counted(config) + &to_yaml(&configuration)),
         RenderedFile::public(
             FLAGS,
             format!("KUBELET_KUBEADM_ARGS=\"{}\"\n", flags.join(" ")),
@@ -110,6 +110,7 @@ pub(super) fn cluster_configuration(config: &MachineConfig, version: KubernetesV
         "healthzPort": 10248,
         "rotateCertificates": true,
         "staticPodPath": MANIFESTS,
+        "tlsCipherSuites": CIPHER_SUITES,
         "volumePluginDir": FLEXVOLUMES,
     });
     if is_dual(config) && gates::DUAL_STACK_IS_ALPHA.holds(version) {

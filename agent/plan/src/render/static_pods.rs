@@ -15,6 +15,16 @@ use crate::files::RenderedFile;
 /// which is read-only here; the kubelet is told the same.
 pub(super) const FLEXVOLUMES: &str = "/var/lib/kubelet/volumeplugins";
 
+/// What API servers and kubelets take of TLS 1.2: those with forward secrecy and without CBC, by names that every version knows.
+pub(super) const CIPHER_SUITES: [&str; 6] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+];
+
 const CA_CERTIFICATES: &str = "/etc/ssl/certs";
 /// Where controller manager and scheduler listen: IPv4 loopback, also on IPv6 nodes.
 const BIND: &str = "127.0.0.1";
@@ -115,6 +125,7 @@ fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str
         "kubelet-preferred-address-types",
         "InternalIP,ExternalIP,Hostname",
     );
+    args.set("profiling", "false");
     args.set("proxy-client-cert-file", pki("front-proxy-client.crt"));
     args.set("proxy-client-key-file", pki("front-proxy-client.key"));
     args.set("requestheader-allowed-names", "front-proxy-client");
@@ -132,6 +143,7 @@ fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str
         args.set("shutdown-delay-duration", delay);
     }
     args.set("tls-cert-file", pki("apiserver.crt"));
+    args.set("tls-cipher-suites", join(CIPHER_SUITES));
     args.set("tls-private-key-file", pki("apiserver.key"));
 
     let mut mounts = Mounts::default();
@@ -198,6 +210,7 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> Component {
     args.set_if(flexvolume, "flex-volume-plugin-dir", FLEXVOLUMES);
     args.set("kubeconfig", &kubeconfig);
     args.set("leader-elect", "true");
+    args.set("profiling", "false");
     args.set_if(
         gates::CONTROLLER_MANAGER_INSECURE_PORT.holds(version),
         "port",
@@ -268,6 +281,7 @@ fn scheduler(config: &MachineConfig) -> Component {
     );
     args.set("kubeconfig", &kubeconfig);
     args.set("leader-elect", "true");
+    args.set("profiling", "false");
     args.set_if(gates::SCHEDULER_INSECURE_PORT.holds(version), "port", "0");
 
     let mut mounts = Mounts::default();

@@ -82,10 +82,50 @@ const TAINTS: &str = "kubeadm says it in a whole init, not in the phase alone; f
     land on a control plane";
 const REPLACEABLE: &str = "the mark that kubeadm may replace the configuration at its next upgrade; it is the \
     agent's to change";
+const CIS: &str = "CIS' benchmark asks for it, and it costs nothing";
 const IMAGE: &str = "the pod runs the OS image's own verified binary from the host's /usr";
+
+/// In the ConfigMap of all kubelets, whose name has changed.
+const KUBELETS_SUITES: &[(&str, &str, &str)] = &[
+    ("data.kubelet.tlsCipherSuites[0]", "", "*"),
+    ("data.kubelet.tlsCipherSuites[1]", "", "*"),
+    ("data.kubelet.tlsCipherSuites[2]", "", "*"),
+    ("data.kubelet.tlsCipherSuites[3]", "", "*"),
+    ("data.kubelet.tlsCipherSuites[4]", "", "*"),
+    ("data.kubelet.tlsCipherSuites[5]", "", "*"),
+];
 
 /// In every version.
 pub(crate) const EVERY: &[Difference] = &[
+    Difference {
+        reason: CIS,
+        files: &[
+            "kube-apiserver",
+            "kube-controller-manager",
+            "kube-scheduler",
+            "kube-apiserver from a registry",
+            "kube-controller-manager from a registry",
+            "kube-scheduler from a registry",
+        ],
+        fields: &[("spec.containers[{}].command[profiling]", "", "false")],
+    },
+    Difference {
+        reason: CIS,
+        files: &["kube-apiserver", "kube-apiserver from a registry"],
+        fields: &[("spec.containers[{}].command[tls-cipher-suites]", "", "*")],
+    },
+    Difference {
+        reason: CIS,
+        files: &["kubelet"],
+        fields: &[
+            ("tlsCipherSuites[0]", "", "*"),
+            ("tlsCipherSuites[1]", "", "*"),
+            ("tlsCipherSuites[2]", "", "*"),
+            ("tlsCipherSuites[3]", "", "*"),
+            ("tlsCipherSuites[4]", "", "*"),
+            ("tlsCipherSuites[5]", "", "*"),
+        ],
+    },
     Difference {
         reason: "an upgraded kubelet must not take an unchanged manifest for a new pod",
         files: EVERY_POD,

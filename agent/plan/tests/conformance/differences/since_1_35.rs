@@ -1,6 +1,6 @@
 //! From kubeadm 1.35 and later.
 
-use super::{Difference, EVERY_ETCD, FLEXVOLUMES, REPLACEABLE, TAINTS};
+use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELETS_SUITES, REPLACEABLE, TAINTS};
 
 const GRACE: &str =
     "pods end in order when a machine goes down, the control plane and the network last";
@@ -11,6 +11,11 @@ const LEARNERS: &str =
     "a member without a vote is not ready, and kubelet would end a learner that waits for its own";
 
 pub(crate) const SINCE_1_35: &[Difference] = &[
+    Difference {
+        reason: CIS,
+        files: &["ConfigMap/kube-system/kubelet-config"],
+        fields: KUBELETS_SUITES,
+    },
     Difference {
         reason: LEARNERS,
         files: EVERY_ETCD,

@@ -1,11 +1,16 @@
 //! From kubeadm 1.20 alone.
 
-use super::{Difference, EVERY_ETCD, FLEXVOLUMES, REPLACEABLE, TAINTS};
+use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELETS_SUITES, REPLACEABLE, TAINTS};
 
 const ETCD_RUNS: &str = "flags and probes follow the etcd that runs, the OS image's own, which knows them; \
     they find corruption and keep watch caches fresh";
 
 pub(crate) const V1_20: &[Difference] = &[
+    Difference {
+        reason: CIS,
+        files: &["ConfigMap/kube-system/kubelet-config-1.20"],
+        fields: KUBELETS_SUITES,
+    },
     Difference {
         reason: "kubelets refuse the pod for good while the API does not know the storage of a node that has \
             just registered (kubernetes issue 99305); kubeadm's later patch releases of 1.20 and 1.21 leave \

@@ -295,6 +295,13 @@ data:
     healthzPort: 10248
     rotateCertificates: true
     staticPodPath: /etc/kubernetes/manifests
+    tlsCipherSuites:
+    - TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
+    - TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
+    - TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384
+    - TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384
+    - TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305
+    - TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305
     volumePluginDir: /var/lib/kubelet/volumeplugins
     failCgroupV1: true
     shutdownGracePeriod: "30s"

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "74f20790fbdf4f512efa56f0ed92fac8"
+  uid: "2de47bb9394bf5daa0fc490dcf573a4f"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -28,6 +28,7 @@ spec:
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
     - --leader-elect=true
     - --port=0
+    - --profiling=false
     - --requestheader-client-ca-file=/etc/kubernetes/pki/front-proxy-ca.crt
     - --root-ca-file=/etc/kubernetes/pki/ca.crt
     - --service-account-private-key-file=/etc/kubernetes/pki/sa.key

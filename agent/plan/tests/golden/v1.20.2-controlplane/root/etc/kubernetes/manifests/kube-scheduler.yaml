@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: "9b0a720b2541a8c9e2616ee0323b8b7b"
+  uid: efd850416793d9c9c9adf6038abf4270
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -20,6 +20,7 @@ spec:
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
     - --port=0
+    - --profiling=false
     resources:
       requests:
         cpu: "100m"

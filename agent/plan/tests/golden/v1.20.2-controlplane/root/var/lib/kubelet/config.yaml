@@ -17,5 +17,12 @@ healthzBindAddress: "127.0.0.1"
 healthzPort: 10248
 rotateCertificates: true
 staticPodPath: /etc/kubernetes/manifests
+tlsCipherSuites:
+- TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
+- TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
+- TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384
+- TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384
+- TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305
+- TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305
 volumePluginDir: /var/lib/kubelet/volumeplugins
 resolvConf: /run/systemd/resolve/resolv.conf

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "114879569927a7c2a6e02c8bfd8d89c3"
+  uid: "9a5c1c3f320716aacd333746a640a442"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -28,6 +28,7 @@ spec:
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
     - --leader-elect=true
     - --port=0
+    - --profiling=false
     - --requestheader-client-ca-file=/etc/kubernetes/pki/front-proxy-ca.crt
     - --root-ca-file=/etc/kubernetes/pki/ca.crt
     - --service-account-private-key-file=/etc/kubernetes/pki/sa.key

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: d9b038709e7e614cefa49a3d43522c20
+  uid: "154bc718ecd3fcad45b1756ac5736d3f"
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -20,6 +20,7 @@ spec:
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
     - --port=0
+    - --profiling=false
     resources:
       requests:
         cpu: "100m"

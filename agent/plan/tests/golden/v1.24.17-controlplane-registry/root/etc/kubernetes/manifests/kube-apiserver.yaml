@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-apiserver
   namespace: kube-system
-  uid: "7b0abed27997e3bc21dc0380a91160b6"
+  uid: "32adbaf35f05b4da513461607251241e"
   labels:
     component: kube-apiserver
     tier: control-plane
@@ -29,6 +29,7 @@ spec:
     - --kubelet-client-certificate=/etc/kubernetes/pki/apiserver-kubelet-client.crt
     - --kubelet-client-key=/etc/kubernetes/pki/apiserver-kubelet-client.key
     - --kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname
+    - --profiling=false
     - --proxy-client-cert-file=/etc/kubernetes/pki/front-proxy-client.crt
     - --proxy-client-key-file=/etc/kubernetes/pki/front-proxy-client.key
     - --requestheader-allowed-names=front-proxy-client
@@ -43,6 +44,7 @@ spec:
     - --service-cluster-ip-range=10.96.0.0/12
     - --shutdown-delay-duration=15s
     - --tls-cert-file=/etc/kubernetes/pki/apiserver.crt
+    - --tls-cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305
     - --tls-private-key-file=/etc/kubernetes/pki/apiserver.key
     resources:
       requests:

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: bc32cb93b52ff362f8e5a8d6a4e34d9a
+  uid: "828bee649b4efb282d83fe487b5c4975"
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -19,6 +19,7 @@ spec:
     - --bind-address=127.0.0.1
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
+    - --profiling=false
     resources:
       requests:
         cpu: "100m"

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "5f4a404c957db8b6e13ba077296c3d60"
+  uid: "7fabe1e1488eacf0100b3a9de0a4decd"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -27,6 +27,7 @@ spec:
     - --flex-volume-plugin-dir=/var/lib/kubelet/volumeplugins
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
     - --leader-elect=true
+    - --profiling=false
     - --requestheader-client-ca-file=/etc/kubernetes/pki/front-proxy-ca.crt
     - --root-ca-file=/etc/kubernetes/pki/ca.crt
     - --service-account-private-key-file=/etc/kubernetes/pki/sa.key

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: "7d481dfe04779ad55d0014b7099e20d2"
+  uid: d29e29f6494d8221910105b2fcfae204
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -19,6 +19,7 @@ spec:
     - --bind-address=127.0.0.1
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
+    - --profiling=false
     resources:
       requests:
         cpu: "100m"

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: "5f946ce53912f22343d969eea6f08168"
+  uid: af07cec436eb64f66c3f0b4de27e09fc
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -19,6 +19,7 @@ spec:
     - --bind-address=127.0.0.1
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
+    - --profiling=false
     resources:
       requests:
         cpu: "100m"

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: f73e7707dd1a73bec9fb4835a1ad2f1c
+  uid: "3a23107e37e1324afdd2efe953ad2daf"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -27,6 +27,7 @@ spec:
     - --flex-volume-plugin-dir=/var/lib/kubelet/volumeplugins
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
     - --leader-elect=true
+    - --profiling=false
     - --requestheader-client-ca-file=/etc/kubernetes/pki/front-proxy-ca.crt
     - --root-ca-file=/etc/kubernetes/pki/ca.crt
     - --service-account-private-key-file=/etc/kubernetes/pki/sa.key

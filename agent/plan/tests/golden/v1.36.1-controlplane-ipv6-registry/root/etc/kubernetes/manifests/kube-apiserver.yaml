@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-apiserver
   namespace: kube-system
-  uid: "0ea121c5fa6688ad2a912f17bc875f26"
+  uid: f6b693f8651dd8010c2a1af7dae3bf7a
   labels:
     component: kube-apiserver
     tier: control-plane
@@ -29,6 +29,7 @@ spec:
     - --kubelet-client-certificate=/etc/kubernetes/pki/apiserver-kubelet-client.crt
     - --kubelet-client-key=/etc/kubernetes/pki/apiserver-kubelet-client.key
     - --kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname
+    - --profiling=false
     - --proxy-client-cert-file=/etc/kubernetes/pki/front-proxy-client.crt
     - --proxy-client-key-file=/etc/kubernetes/pki/front-proxy-client.key
     - --requestheader-allowed-names=front-proxy-client
@@ -42,6 +43,7 @@ spec:
     - --service-account-signing-key-file=/etc/kubernetes/pki/sa.key
     - --service-cluster-ip-range=fd00:10:96::/112
     - --tls-cert-file=/etc/kubernetes/pki/apiserver.crt
+    - --tls-cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305
     - --tls-private-key-file=/etc/kubernetes/pki/apiserver.key
     ports:
     - name: probe-port

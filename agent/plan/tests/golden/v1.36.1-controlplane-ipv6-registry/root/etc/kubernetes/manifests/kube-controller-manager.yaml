@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "0d9dab9d751db6bc0dca0cce575664ba"
+  uid: d6e7ef0db4d606807a4344a5cd3fcabd
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -26,6 +26,7 @@ spec:
     - --controllers=*,bootstrapsigner,tokencleaner
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
     - --leader-elect=true
+    - --profiling=false
     - --requestheader-client-ca-file=/etc/kubernetes/pki/front-proxy-ca.crt
     - --root-ca-file=/etc/kubernetes/pki/ca.crt
     - --service-account-private-key-file=/etc/kubernetes/pki/sa.key

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: "6719d1b2eb5146512615284d7efa043a"
+  uid: "54e8acf75538e1f9df7235736a4e2eac"
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -19,6 +19,7 @@ spec:
     - --bind-address=127.0.0.1
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
+    - --profiling=false
     ports:
     - name: probe-port
       containerPort: 10259

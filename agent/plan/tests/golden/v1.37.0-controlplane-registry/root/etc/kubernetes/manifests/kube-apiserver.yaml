@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-apiserver
   namespace: kube-system
-  uid: "3bba3f5d1448387daedf8d4a7c0098ec"
+  uid: "04faafe8b3d9c305390985bbb69f7c0b"
   labels:
     component: kube-apiserver
     tier: control-plane
@@ -29,6 +29,7 @@ spec:
     - --kubelet-client-certificate=/etc/kubernetes/pki/apiserver-kubelet-client.crt
     - --kubelet-client-key=/etc/kubernetes/pki/apiserver-kubelet-client.key
     - --kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname
+    - --profiling=false
     - --proxy-client-cert-file=/etc/kubernetes/pki/front-proxy-client.crt
     - --proxy-client-key-file=/etc/kubernetes/pki/front-proxy-client.key
     - --requestheader-allowed-names=front-proxy-client
@@ -42,6 +43,7 @@ spec:
     - --service-cluster-ip-range=10.96.0.0/12
     - --shutdown-delay-duration=15s
     - --tls-cert-file=/etc/kubernetes/pki/apiserver.crt
+    - --tls-cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305
     - --tls-private-key-file=/etc/kubernetes/pki/apiserver.key
     - --service-account-issuer=https://new.example.org
     - --service-account-issuer=https://kubernetes.default.svc.cluster.local

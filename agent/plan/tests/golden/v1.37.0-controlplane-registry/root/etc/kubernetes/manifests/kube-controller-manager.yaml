@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: "0449763f1996dc91f5e1f4d1a4bae73e"
+  uid: "76999460c4e2ed405b97efd0edd139f8"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -26,6 +26,7 @@ spec:
     - --controllers=*,bootstrapsigner,tokencleaner
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
     - --leader-elect=true
+    - --profiling=false
     - --requestheader-client-ca-file=/etc/kubernetes/pki/front-proxy-ca.crt
     - --root-ca-file=/etc/kubernetes/pki/ca.crt
     - --service-account-private-key-file=/etc/kubernetes/pki/sa.key

@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-apiserver
   namespace: kube-system
-  uid: e6417eef8459b79c1f402c2942efc3db
+  uid: "55703860b40d33e1258fcb3bc75b4c7e"
   labels:
     component: kube-apiserver
     tier: control-plane
@@ -29,6 +29,7 @@ spec:
     - --kubelet-client-certificate=/etc/kubernetes/pki/apiserver-kubelet-client.crt
     - --kubelet-client-key=/etc/kubernetes/pki/apiserver-kubelet-client.key
     - --kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname
+    - --profiling=false
     - --proxy-client-cert-file=/etc/kubernetes/pki/front-proxy-client.crt
     - --proxy-client-key-file=/etc/kubernetes/pki/front-proxy-client.key
     - --requestheader-allowed-names=front-proxy-client
@@ -43,6 +44,7 @@ spec:
     - --service-cluster-ip-range=10.96.0.0/12
     - --shutdown-delay-duration=15s
     - --tls-cert-file=/etc/kubernetes/pki/apiserver.crt
+    - --tls-cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305
     - --tls-private-key-file=/etc/kubernetes/pki/apiserver.key
     ports:
     - name: probe-port

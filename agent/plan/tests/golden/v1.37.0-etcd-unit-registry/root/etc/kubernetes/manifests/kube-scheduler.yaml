@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: caca37b8ebe2757e5d544a5f174796ac
+  uid: "228c98e90f130df052ff623762f8144f"
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -19,6 +19,7 @@ spec:
     - --bind-address=127.0.0.1
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
+    - --profiling=false
     ports:
     - name: probe-port
       containerPort: 10259

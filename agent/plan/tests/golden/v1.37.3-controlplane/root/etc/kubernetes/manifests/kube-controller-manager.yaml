@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-controller-manager
   namespace: kube-system
-  uid: f797cac302bc7d318588a8a929ae408b
+  uid: "67aa5351707fc2a64b643ae5a176519a"
   labels:
     component: kube-controller-manager
     tier: control-plane
@@ -26,6 +26,7 @@ spec:
     - --controllers=*,bootstrapsigner,tokencleaner
     - --kubeconfig=/etc/kubernetes/controller-manager.conf
     - --leader-elect=true
+    - --profiling=false
     - --requestheader-client-ca-file=/etc/kubernetes/pki/front-proxy-ca.crt
     - --root-ca-file=/etc/kubernetes/pki/ca.crt
     - --service-account-private-key-file=/etc/kubernetes/pki/sa.key

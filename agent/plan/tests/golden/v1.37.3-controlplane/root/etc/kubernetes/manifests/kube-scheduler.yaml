@@ -3,7 +3,7 @@ kind: Pod
 metadata:
   name: kube-scheduler
   namespace: kube-system
-  uid: f4b3da547791c688ebebb91a78919099
+  uid: ea703e0babde7ab651c761d635119cb2
   labels:
     component: kube-scheduler
     tier: control-plane
@@ -19,6 +19,7 @@ spec:
     - --bind-address=127.0.0.1
     - --kubeconfig=/etc/kubernetes/scheduler.conf
     - --leader-elect=true
+    - --profiling=false
     ports:
     - name: probe-port
       containerPort: 10259
