@@ -28,6 +28,8 @@ pub struct Server {
     pub net: bool,
     /// Whether its disk has no sectors but those of 4096 bytes.
     pub large_sectors: bool,
+    /// Whether disk and network card are virtio after all, as Proxmox and libvirt give them.
+    pub virtio: bool,
     /// Its firmware starts only what is signed by a key of this certificate's.
     pub known: Option<PathBuf>,
 }
@@ -66,12 +68,17 @@ impl Server {
         let disk = "nvme,drive=disk,serial=disk,bootindex=1";
         let large = format!("{disk},logical_block_size=4096,physical_block_size=4096");
         let disk = if self.large_sectors { &large } else { disk };
-        let mut words = vec!["-device", disk];
-        words.extend(match self.net {
-            true => ["-device", "e1000e,netdev=net,bootindex=2"],
-            false => ["-device", "e1000e,netdev=net"],
-        });
-        let mut words: Vec<String> = words.into_iter().map(str::to_owned).collect();
+        let devices: &[&str] = match (self.virtio, self.net) {
+            (true, _) => &[
+                "virtio-scsi-pci",
+                "scsi-hd,drive=disk,bootindex=1",
+                "virtio-net-pci,netdev=net",
+            ],
+            (false, true) => &[disk, "e1000e,netdev=net,bootindex=2"],
+            (false, false) => &[disk, "e1000e,netdev=net"],
+        };
+        let words = devices.iter().flat_map(|device| ["-device", device]);
+        let mut words: Vec<String> = words.map(str::to_owned).collect();
         if let Some(stick) = &self.stick {
             // A medium is no disk of QEMU's own kind, and nobody writes to it.
             let plain = match stick.extension().is_some_and(|kind| kind == "iso") {

@@ -133,6 +133,8 @@ pub struct Spec {
     pub restarts: bool,
     /// Whether a root shell listens on a second serial port, to cause faults.
     pub shell: bool,
+    /// Whether it has a guest agent's port, and can be handled by a [`crate::Hypervisor`].
+    pub hypervisor: bool,
 }
 
 /// Where a machine finds the registry that it was given.
@@ -311,6 +313,9 @@ impl Machine {
                 spec.mac()
             );
             command.args(["-netdev", &lan, "-device", &card]);
+        }
+        if spec.hypervisor {
+            command.args(crate::hypervisor::arguments(shop, spec));
         }
         if let Some(clock) = &spec.clock {
             command.args(["-rtc", &format!("base={clock}")]);

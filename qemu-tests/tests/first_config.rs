@@ -1,11 +1,8 @@
 //! A machine that finds its first config itself: as a systemd credential, or on the small medium that hypervisors give it.
 
-use std::ffi::OsStr;
-use std::path::Path;
-use std::process::Command;
-
-use anyhow::{Context, ensure};
-use qemu_tests::{Image, Machine, Spec, Workshop, lone_control_plane, put};
+use qemu_tests::{
+    Image, Machine, Spec, Workshop, lone_control_plane, put, seed_in_a_drive, seed_on_a_disk,
+};
 
 #[test]
 fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
@@ -64,32 +61,4 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
     machine.cut_power();
     shop.done();
     Ok(())
-}
-
-fn run(program: &str, arguments: &[&OsStr]) -> anyhow::Result<()> {
-    let status = Command::new(program).args(arguments).status();
-    let status = status.with_context(|| format!("run {program}"))?;
-    ensure!(status.success(), "{program} failed");
-    Ok(())
-}
-
-/// As cloud-localds makes it.
-fn seed_in_a_drive(medium: &Path, config: &Path) -> anyhow::Result<()> {
-    let folder = medium.with_extension("files");
-    std::fs::create_dir(&folder)?;
-    std::fs::copy(config, folder.join("user-data"))?;
-    put(&folder.join("meta-data"), "instance-id: cp1\n")?;
-    let words = "-as mkisofs -quiet -V cidata -J -r -o";
-    let mut words: Vec<&OsStr> = words.split(' ').map(OsStr::new).collect();
-    words.extend([medium.as_os_str(), folder.as_os_str()]);
-    run("xorriso", &words)
-}
-
-/// With a label as only FAT has it.
-fn seed_on_a_disk(disk: &Path, user_data: &Path) -> anyhow::Result<()> {
-    std::fs::File::create(disk)?.set_len(4 << 20)?;
-    let label = ["-n".as_ref(), "CIDATA".as_ref(), disk.as_os_str()];
-    run("mkfs.vfat", &label)?;
-    let at = ["-i".as_ref(), disk.as_os_str(), user_data.as_os_str()];
-    run("mcopy", &[&at[..], &["::user-data".as_ref()]].concat())
 }

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test says what fails by failing")]
 
 /// What `systemd-analyze security` says at most, of 10. A unit that is new, or opens up, fails here until somebody says why it has to.
-const BOUNDS: [(&str, f32); 27] = [
+const BOUNDS: [(&str, f32); 29] = [
     // They start containers, or fill what those use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -21,6 +21,9 @@ const BOUNDS: [(&str, f32); 27] = [
     ("machined-trial.service", 8.7),
     ("machined-volumes.service", 8.4),
     ("machined-watchdog.service", 8.4),
+    // They freeze and thaw every file system, so they see all mounts as they are.
+    ("qemu-guest-agent.service", 6.1),
+    ("machined-thaw.service", 5.9),
     // kube-proxy itself, with the rights for its rules.
     ("machined-proxy-cleanup.service", 5.2),
     ("machined.service", 3.6),

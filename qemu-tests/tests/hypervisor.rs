@@ -1,0 +1,75 @@
+//! What a hypervisor may ask of a machine, and what not.
+
+use anyhow::{Context, ensure};
+use qemu_tests::{Hypervisor, Image, Spec, Workshop, booted, lone_control_plane};
+use serde_json::json;
+
+#[test]
+fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> anyhow::Result<()> {
+    let (image, shop) = (Image::from_env()?, Workshop::new("hypervisor")?);
+    let spec = Spec {
+        hypervisor: true,
+        ..lone_control_plane(shop.path())?.1
+    };
+    let (mut machine, _) = booted((&image, &shop), &spec, "machined: maintenance")?;
+    let mut hypervisor = Hypervisor::of(&shop, &spec)?;
+    let none = json!({});
+
+    hypervisor.ask("guest-ping", &none)?;
+    machine.sh(
+        "until ip -o address | grep -F ' 10.0.2.15/'; do sleep 1; done",
+        60,
+    )?;
+    let cards = hypervisor.ask("guest-network-get-interfaces", &none)?;
+    ensure!(cards.to_string().contains("\"10.0.2.15\""), "{cards}");
+    // From the hardware clock, as after a machine was paused.
+    hypervisor.ask("guest-set-time", &none)?;
+    nothing_else_is_allowed(&mut hypervisor)?;
+
+    // A backup that never comes back.
+    let frozen = hypervisor.ask("guest-fsfreeze-freeze", &none)?;
+    ensure!(frozen == 2, "{frozen} are frozen, not state and etcd's");
+    let held = "(touch /var/written /var/lib/etcd/written &); sleep 2; test ! -e /var/written";
+    machine.sh(held, 30)?;
+    machine.console("the hypervisor did not thaw the file systems", 180)?;
+    machine.sh("until test -e /var/lib/etcd/written; do sleep 1; done", 30)?;
+    let again = "until systemctl show -P NRestarts qemu-guest-agent | grep -x 1; do sleep 1; done";
+    machine.sh(again, 60)?;
+    let state = hypervisor.ask("guest-fsfreeze-status", &none)?;
+    ensure!(state == "thawed", "{state}");
+
+    ensure!(hypervisor.back_up(&shop.path().join("copy.qcow2"))? == 2);
+    // A thaw allows again what a freeze has forbidden, and no more.
+    nothing_else_is_allowed(&mut hypervisor)?;
+    machine.sh("! systemctl is-active machined-thaw", 30)?;
+    hypervisor.shut_down()?;
+    machine.console("reboot: Power down", 120)?;
+    machine.ended(30)?;
+
+    let (mut machine, _) = booted((&image, &shop), &spec, "machined: maintenance")?;
+    let listens =
+        "until journalctl -b -u systemd-logind | grep 'Watching system buttons'; do sleep 1; done";
+    machine.sh(listens, 120)?;
+    Hypervisor::of(&shop, &spec)?.press_button()?;
+    machine.console("reboot: Power down", 120)?;
+    machine.ended(30)?;
+    shop.done();
+    Ok(())
+}
+
+fn nothing_else_is_allowed(hypervisor: &mut Hypervisor) -> anyhow::Result<()> {
+    let info = hypervisor.ask("guest-info", &json!({}))?;
+    let commands = info["supported_commands"].as_array().context("no list")?;
+    let allowed = commands.iter().filter(|command| command["enabled"] == true);
+    let mut allowed: Vec<_> = allowed.filter_map(|one| one["name"].as_str()).collect();
+    allowed.sort_unstable();
+    let listed = "guest-fsfreeze-freeze guest-fsfreeze-freeze-list guest-fsfreeze-status guest-fsfreeze-thaw guest-get-time guest-info \
+                  guest-network-get-interfaces guest-ping guest-set-time guest-shutdown guest-sync guest-sync-delimited";
+    ensure!(allowed.join(" ") == listed, "{allowed:?}");
+    for command in ["guest-exec", "guest-file-open"] {
+        let asked = hypervisor.ask(command, &json!({"path": "/usr/bin/true"}));
+        let refused = asked.err().context(command)?.to_string();
+        ensure!(refused.contains("has been disabled"), "{refused}");
+    }
+    Ok(())
+}
