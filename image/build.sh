@@ -5,9 +5,11 @@
 #   image   base + components + tree/ + the agent, sealed: seconds, changes with the agent
 # MACHINED_BINARY names the agent's binary, with machined-offsite beside it; without it the image is made without an agent.
 # MACHINED_VERSION is the system's version: three numbers, greater than those of the last release. Without it: 0.0.0.
+# DEBIAN_TODAY=1 makes the base anew, of the packages that Debian has today.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
+same_bytes
 dist=$here/../agent/machined/dist
 images=$cache_root/image
 bases=$cache_root/image-base
@@ -17,8 +19,10 @@ need_packages binutils debian-archive-keyring ca-certificates erofs-utils crypts
     busybox-static dmsetup gcc libc6-dev linux-libc-dev dosfstools mtools python3-pefile
 command -v mkosi >/dev/null || install_from_backports mkosi
 
-# digest PATH...: one line for names, modes and contents.
-digest() { (cd "$here" && find "$@" -type f -printf '%m %p\n' -exec sha256sum {} + -o -type l -printf '%l %p\n') | LC_ALL=C sort | short_hash; }
+# digest PATH...: one line for names and contents, and for what is a program. Other modes are those of somebody's umask.
+digest() {
+    (cd "$here" && find "$@" -type f \( ! -perm -100 -o -print \) -exec sha256sum {} + -o -type l -printf '%l %p\n') | sort | short_hash
+}
 
 # boot_parts BASE SOURCES: what a disk is made bootable with leaves the tree: systemd's boot loader and stub, what joins them with a
 # kernel, and the processors' microcode.
@@ -30,7 +34,8 @@ boot_parts() {
     # restart, and count that.
     mkdir "$base/forky"
     apt_source deb forky main >"$base/forky/debian.sources"
-    debian_file "$base/forky" systemd-boot-efi usr/lib/systemd/boot/efi/systemd-bootx64.efi >"$base/boot/systemd-bootx64.efi"
+    debian_file "$base/forky" systemd-boot-efi usr/lib/systemd/boot/efi/systemd-bootx64.efi "$base/boot/loader.deb" \
+        >"$base/boot/systemd-bootx64.efi"
     rm -r "$base/forky"
     rm -r "$lib/systemd/boot"
     cat "$lib"/firmware/intel-ucode/* >"$base/boot/ucode/kernel/x86/microcode/GenuineIntel.bin"
@@ -55,10 +60,12 @@ build_base() { # build_base KEY
         { tail -n 40 "$work/log" >&2; die "mkosi failed"; }
     mkdir -p "$work/base/root"
     mv "$work/out/base/usr" "$work/out/base/etc" "$work/base/root/"
+    mv "$work/out/base/var/lib/dpkg" "$work/base/"
     mv "$work/out/base"/boot/vmlinuz-* "$work/base/vmlinuz"
     ln -s usr/lib "$work/base/root/lib" # where modprobe looks
     boot_parts "$work/base" "$(dirname "$sources")"
     "$here/modules.sh" "$work/base/root"
+    [ ! -d "$bases/$1" ] || mv -T "$bases/$1" "$work/before"
     mv -T "$work/base" "$bases/$1"
     rm -rf "$work"
     trap - EXIT
@@ -95,7 +102,7 @@ assemble() {
     programs "$cni" "$root/usr/lib/cni" bandwidth bridge firewall host-local loopback portmap ptp tuning
     # What configs are checked against.
     echo "$kubernetes_version" >"$root/usr/lib/kubernetes/version"
-    cp -a --no-preserve=ownership --remove-destination "$here/tree/." "$root/"
+    tar -C "$here/tree" --mode=u=rwX,go=rX,a-s -c . | tar -C "$root" --no-same-owner -x
     sed "s/@VERSION@/$version/; s/@BUILD@/$key/" "$here/tree/usr/lib/os-release" >"$root/usr/lib/os-release"
     install -m 644 "$release_keys/root.pem" "$root/usr/share/machined/release-roots.pem"
     "$here/embedded/image.sh" "$root/usr/share/machined/embedded.tar"
@@ -106,7 +113,7 @@ assemble() {
             [ -e "$path" ] && install -m 644 "$path" "$root/usr/lib/systemd/system/"
         done
         for path in sysusers.d tmpfiles.d sysctl.d modules-load.d; do
-            [ -d "$dist/$path" ] && cp -r --remove-destination "$dist/$path/." "$root/usr/lib/$path/"
+            [ -d "$dist/$path" ] && install -m 644 "$dist/$path"/* "$root/usr/lib/$path/"
         done
         for unit in machined machined-trial; do
             ln -sf "../$unit.service" "$root/usr/lib/systemd/system/multi-user.target.wants/$unit.service"
@@ -159,14 +166,16 @@ base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.ts
 base=$bases/$base_key
 exec 9>"$images/.lock"
 flock 9 # two callers would only do the same work twice
-[ -d "$base" ] || build_base "$base_key"
+if [ ! -d "$base" ] || [ -n "${DEBIAN_TODAY:-}" ]; then build_base "$base_key"; fi
 
 version=${MACHINED_VERSION:-0.0.0}
 [[ $version =~ ^(0|[1-9][0-9]{0,6})(\.(0|[1-9][0-9]{0,6})){2}$ ]] || die "MACHINED_VERSION=$version: a version has three numbers, such as 1.2.0"
 release_keys=$("$here/release-keys.sh")
-key=$( (echo "$base_key $kubernetes $etcd $containerd $coredns $cni $version"; digest build.sh disk.sh tree embedded initrd; cat "$release_keys/root.pem"
+# The image has its key in it, so this names no folder of the machine that builds.
+key=$( (echo "$base_key $version"; basename -a "$kubernetes" "$etcd" "$containerd" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd
+    cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base/boot/systemd-bootx64.efi" /bin/busybox /sbin/dmsetup
     [ -z "${SECUREBOOT_KEY:-}" ] || sha256sum <"$SECUREBOOT_KEY"
-    if [ -n "${MACHINED_BINARY:-}" ]; then cat "$MACHINED_BINARY" "$(dirname "$MACHINED_BINARY")/machined-offsite" | sha256sum; digest "$dist"; fi) | short_hash)
+    if [ -n "${MACHINED_BINARY:-}" ]; then cat "$MACHINED_BINARY" "$(dirname "$MACHINED_BINARY")/machined-offsite" | sha256sum; digest ../agent/machined/dist; fi) | short_hash)
 out=$images/$key
 if [ ! -d "$out" ]; then
     rm -rf "$images"/.image.*
@@ -180,6 +189,7 @@ if [ ! -d "$out" ]; then
     cp "$base/vmlinuz" "$work/out/vmlinuz"
     "$here/disk.sh" "$base" "$work/root" "$work/out" "$version" "$key"
     manifest "$work/root" >"$work/out/manifest"
+    ln -s "../../image-base/$base_key" "$work/out/base"
     mv -T "$work/out" "$out"
     keep_newest 5 "$images"
 fi

@@ -12,7 +12,7 @@ PATH=$tools/bin:$PATH # a Go that is too old may be on it
 export GOFLAGS=-modcacherw CGO_ENABLED=0 GOWORK=off GOOS=linux GOARCH=amd64 GOTOOLCHAIN=${GOTOOLCHAIN:-auto}
 # Nobody reads what debuggers do, and the compiler collects its garbage late: both together save 40 % of its time.
 export GOGC=800 GOMEMLIMIT=2GiB
-flags=(-trimpath -gcflags=all=-dwarf=false)
+flags=(-trimpath -buildvcs=false -gcflags=all=-dwarf=false) # the same bytes in whichever checkout
 
 # of NAME: what is particular to it: the module file, the version of the module that it is named for, what is built
 # (of several programs in one each has a link), a package whose tests are a program, tags and linker flags, which are upstream's own.

@@ -11,6 +11,7 @@
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
+same_bytes
 base=$1 root=$2 out=$3 version=$4 key=$5
 
 # In MiB. A /usr has 200 now, a kernel image 50.
@@ -40,13 +41,14 @@ truncate -s "${esp}M" "$out/esp"
 # Clusters and what is before them by multiples of 4096 bytes: an install describes them anew on a disk with such sectors
 # (agent/node/src/install/fat.rs).
 mkfs.vfat --invariant -F 32 -s 8 -R 64 -n ESP "$out/esp" >/dev/null
-export MTOOLS_SKIP_CHECK=1 SOURCE_DATE_EPOCH=0
+export MTOOLS_SKIP_CHECK=1
 mmd -i "$out/esp" ::EFI ::EFI/BOOT ::EFI/Linux ::loader
 printf 'timeout 0\n' | mcopy -i "$out/esp" - ::loader/loader.conf
 mcopy -i "$out/esp" "$loader" ::EFI/BOOT/BOOTX64.EFI
 mcopy -i "$out/esp" "$uki" ::EFI/Linux/
 
 uuid() { sed -E 's/(.{8})(.{4})(.{4})(.{4})(.{12})/\1-\2-\3-\4-\5/' <<<"$1"; }
+own_id() { echo "uuid=$(uuid "$(echo "$1 $key" | sha256sum | cut -c1-32)")"; }
 at=1
 place() { # place MIB TYPE NAME [MORE]: a line for sfdisk
     echo "start=${at}MiB, size=$1MiB, type=$2, name=\"$3\"${4:+, $4}"
@@ -57,15 +59,15 @@ truncate -s $((1 + esp + 2 * (slot + tree) + 1))M "$out/disk.raw"
 {
     echo "label: gpt"
     echo "label-id: $(uuid "${hash:16:32}")"
-    place $esp C12A7328-F81F-11D2-BA4B-00A0C93EC93B esp "uuid=$(uuid "$(echo "esp $key" | sha256sum | cut -c1-32)")"
+    place $esp C12A7328-F81F-11D2-BA4B-00A0C93EC93B esp "$(own_id esp)"
     place $slot $usr "usr-$version" "uuid=$(uuid "${hash:0:32}"), attrs=\"GUID:60\""
     place $tree $verity "usr-verity-$version" "uuid=$(uuid "${hash:32:32}"), attrs=\"GUID:60\""
-    place $slot $usr _empty
-    place $tree $verity _empty
+    place $slot $usr _empty "$(own_id usr)"
+    place $tree $verity _empty "$(own_id verity)"
 } >"$out/table"
 sfdisk --quiet "$out/disk.raw" <"$out/table"
 # A disk that is installed has ids of its own where nothing is looked for by them: no two machines' first partitions are the same.
-sed -E '/^label-id/d; /name="esp"/s/, uuid=.*//' "$out/table" >"$out/boot/table"
+sed -E '/^label-id/d; /name="(esp|_empty)"/s/, uuid=.*//' "$out/table" >"$out/boot/table"
 write() { dd if="$out/$1" of="$out/disk.raw" bs=1M seek="$2" conv=notrunc,sparse status=none; }
 write esp 1
 write usr.erofs $((1 + esp))

@@ -8,6 +8,12 @@ cache_root=${XDG_CACHE_HOME:-$HOME/.cache}/machined
 log() { printf '%s: %s\n' "$(basename "$0" .sh)" "$*" >&2; }
 die() { log "$*"; exit 1; }
 
+# same_bytes: what is made from here on says nothing of when, where and by whom.
+same_bytes() {
+    umask 022
+    export SOURCE_DATE_EPOCH=0 TZ=UTC LC_ALL=C.UTF-8
+}
+
 # quietly COMMAND...: its output only if it fails.
 quietly() {
     local output
@@ -112,22 +118,26 @@ apt_apart() {
     quietly apt-get "${apart[@]}" update && quietly apt-get "${apart[@]}" "${@:3}"
 }
 
-# debian_file SOURCES PACKAGE PATH: one file of a package of such sources.
+# debian_file SOURCES PACKAGE PATH [KEPT]: one file of a package of such sources. KEPT is where the package itself stays.
 debian_file() {
     local work
     work=$(mktemp -d)
     (cd "$work" && apt_apart "$1" "$work" download "$2")
     dpkg-deb --fsys-tarfile "$work/$2"_*.deb | tar -xO "./$3"
+    [ -z "${4:-}" ] || mv "$work/$2"_*.deb "$4"
     rm -rf "$work"
 }
 
 # debian_unpacked PACKAGE...: prints a folder with the files of these packages of Debian 13 and of all they depend on. None is set up.
 debian_unpacked() {
-    local store=$cache_root/unpacked place work package
+    local store=$cache_root/unpacked place work package lock
     place=$store/$(echo "$*" | short_hash)
+    mkdir -p "$store"
+    exec {lock}>"$store/.lock"
+    flock "$lock"
     if [ ! -d "$place" ]; then
         log "fetching $* from Debian"
-        mkdir -p "$store"
+        rm -rf "$store"/.unpacked.* # of runs that were killed
         work=$(mktemp -d "$store/.unpacked.XXXXXX")
         mkdir "$work/sources"
         apt_source deb trixie main >"$work/sources/debian.sources"
@@ -137,6 +147,7 @@ debian_unpacked() {
         rm -rf "$work"
         keep_newest 2 "$store"
     fi
+    exec {lock}>&-
     echo "$place"
 }
 

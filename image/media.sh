@@ -6,6 +6,7 @@
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
+same_bytes
 image=$(readlink -f "$1")
 [ ! -d "$image/media" ] || { echo "$image/media"; exit; }
 need_packages python3-pefile dosfstools mtools xorriso cpio fdisk
@@ -37,7 +38,7 @@ kernel_image "$image" "$out/medium.efi" "$image/initrd" --initrd "$work/all" "${
 place 'machined medium 1 disk' >"$work/machined.cred"
 size=$(stat -c %s "$out/medium.efi")
 truncate -s $(((size >> 20) + 16))M "$work/esp"
-export MTOOLS_SKIP_CHECK=1 SOURCE_DATE_EPOCH=0
+export MTOOLS_SKIP_CHECK=1
 mkfs.vfat --invariant -F 32 -s 4 -n MACHINED "$work/esp" >/dev/null
 mmd -i "$work/esp" ::EFI ::EFI/BOOT ::loader ::loader/credentials
 mcopy -i "$work/esp" "$work/machined.cred" ::loader/credentials/

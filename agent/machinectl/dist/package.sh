@@ -2,6 +2,9 @@
 # package.sh MACHINECTL FOLDER: puts the program with its completions and manual pages into a .deb and a .tar.gz in FOLDER. In both it is
 # called machinedctl, so that it stands beside systemd's machinectl.
 set -euo pipefail
+# The same bytes, whoever makes them and when.
+umask 022
+export SOURCE_DATE_EPOCH=0
 program=$(readlink -f "$1") out=$(readlink -m "$2")
 name=machinedctl
 work=$(mktemp -d)
