@@ -149,13 +149,27 @@ image: binaries
 # The node image as one file, and its digest: for `machinectl cluster create --image` on other workstations.
 archive: image
     mkdir -p target/package
-    tar -C "{{ cache }}/current-image/" --sparse --owner=0 --group=0 --sort=name --mtime=@0 -cf - vmlinuz initrd disk.raw cmdline manifest \
-        | gzip -1n >target/package/machined-image.tar.gz
+    image/dist/archive.sh "{{ cache }}/current-image" target/package/machined-image.tar.gz
     sha256sum target/package/machined-image.tar.gz
 
 # A release of this version as one signed file, by which installed machines go over to it: `machinectl upgrade` takes it.
 release-file version: binaries
     MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION={{ version }} image/release.sh "target/release-file/machined-{{ version }}.release"
+
+# All that people download of this version, signed, in target/dist.
+dist: setup
+    image/dist/dist.sh target/dist
+
+# Builds target/dist's commit once more, elsewhere and from empty caches, and compares: an hour on two processors.
+dist-again: setup
+    image/dist/again.sh target/dist
+
+# Starts a machine from each file of target/dist, and has a hypervisor freeze it and shut it down. An hour where machines are emulated.
+stories-dist *filter: qemu nextest
+    rm -rf target/dist-unpacked && mkdir target/dist-unpacked
+    for file in target/dist/machined{-*-image,ctl-*}.tar.gz; do tar -C target/dist-unpacked -xf "$file"; done
+    MACHINED_DIST="$PWD/target/dist" MACHINED_IMAGE="$PWD/target/dist-unpacked" MACHINECTL="$PWD/target/dist-unpacked/bin/machinedctl" \
+        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile stories-dist {{ filter }}
 
 # What servers start from to get onto their disks: medium.iso for sticks and drives, medium.efi for PXE and HTTP boot.
 media: image
@@ -167,7 +181,7 @@ qemu:
 
 # The binaries as released, stripped.
 release: setup
-    cargo build --release -p machined -p machined-offsite -p machinectl
+    image/dist/binaries.sh
     ls -l target/release/machined target/release/machined-offsite target/release/machinectl
 
 # What the recipes need beyond Debian 12, Rust and root.

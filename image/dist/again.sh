@@ -1,0 +1,30 @@
+#!/bin/bash
+# again.sh FOLDER: builds the commit of a release (dist.sh) once more as another machine would, and compares: in another folder, with
+# empty caches, another umask and another time zone. Only the keys and this machine's own packages are the same.
+set -euo pipefail
+here=$(dirname "$(readlink -f "$0")")
+. "$here/../lib.sh"
+[ -e "$1/BUILDINFO" ] || die "$1 has no release: just dist makes one"
+first=$(readlink -f "$1")
+commit=$(sed -n 's/^commit //p' "$first/BUILDINFO")
+[[ $commit =~ ^[0-9a-f]{40}$ ]] || die "$1 was made of no commit ($commit): commit, and make it anew"
+RELEASE_KEYS=$("$here/../release-keys.sh")
+export RELEASE_KEYS
+
+work=$cache_root/again
+exec 8>"$work.lock"
+flock -n 8 || die "another run uses $work"
+rm -rf "$work"
+mkdir -p "$work/cargo"
+# Where cargo is told to take crates from.
+cp "${CARGO_HOME:-$HOME/.cargo}"/config* "$work/cargo/" 2>/dev/null || true
+umask 077
+git clone --quiet --no-checkout "$here/../.." "$work/clone"
+git -C "$work/clone" checkout --quiet --detach "$commit"
+XDG_CACHE_HOME=$work/cache CARGO_HOME=$work/cargo TZ=Pacific/Auckland "$work/clone/image/dist/dist.sh" "$work/dist" >/dev/null
+
+diff "$first/SHA256SUMS" "$work/dist/SHA256SUMS" ||
+    die "these differ. Both bills of materials tell whether Debian has changed in between; the second build stays in $work"
+cmp "$first/SHA256SUMS.sig" "$work/dist/SHA256SUMS.sig"
+rm -rf "$work"
+log "all $(wc -l <"$first/SHA256SUMS") files are the same"

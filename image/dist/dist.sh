@@ -1,0 +1,71 @@
+#!/bin/bash
+# dist.sh FOLDER: fills it with all that people download of the version in Cargo.toml (docs/operations/download.md). The folder gets its
+# name when it is whole.
+set -euo pipefail
+here=$(dirname "$(readlink -f "$0")")
+. "$here/../lib.sh"
+same_bytes
+folder=$(readlink -m "$1")
+cd "$here/../.."
+
+of_workspace() { sed -nE "s/^$1 = \"(.*)\"/\1/p" Cargo.toml; }
+version=$(of_workspace version)
+name=machined-$version
+# Other compilers make other bytes. Go fetches the one that is named.
+rust=$(of_workspace rust-version).0
+[ "$(rustc -V | cut -d' ' -f2)" = "$rust" ] ||
+    die "releases are made with Rust $rust: rustup toolchain install $rust, and set RUSTUP_TOOLCHAIN=$rust"
+export GOTOOLCHAIN=go1.26.8
+PATH=$("$here/../../.ci/tool" go)/bin:$PATH
+need_packages openssl zstd gcc python3
+need_qemu
+
+# Signatures that nobody can check would show an hour later.
+keys=$(image/release-keys.sh)
+openssl pkeyutl -verify -rawin -pubin -inkey "$keys/root.pem" -in "$keys/keys.pem" -sigfile "$keys/keys.sig" >/dev/null ||
+    die "$keys: keys.sig is not root.pem's signature of keys.pem"
+[ "$(openssl pkey -in "$keys/release.key" -pubout)" = "$(openssl pkey -pubin -in "$keys/keys.pem")" ] ||
+    die "$keys: put the public half of release.key first in keys.pem, where openssl looks for it, and sign that anew"
+[ -n "${RELEASE_KEYS:-}" ] || log "signing with this workstation's own keys; RELEASE_KEYS names those that others trust"
+
+mkdir -p "$(dirname "$folder")"
+exec 8>"$folder.lock"
+flock -n 8 || die "another run fills $folder"
+out=$folder.new
+rm -rf "$out"
+mkdir "$out"
+trap 'rm -rf "$out"' EXIT
+
+"$here/binaries.sh"
+export MACHINED_BINARY=$PWD/target/release/machined MACHINED_VERSION=$version
+image=$(DEBIAN_TODAY=1 image/build.sh)
+image/release.sh "$out/$name.release"
+cp "$(image/media.sh "$image")"/medium.{iso,efi} "$out/"
+"$here/disks.sh" "$image" "$out" "$name"
+"$here/archive.sh" "$image" "$out/$name-image.tar.gz"
+agent/machinectl/dist/package.sh target/release/machinectl "$out" >/dev/null
+log "listing what is inside"
+python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
+
+# section HEADING: what CHANGELOG.md has below it. Its links lead into the repository, which is not beside it here.
+section() { awk -v want="$1" '/^## / { on = $2 == want; next } on' CHANGELOG.md | sed -E 's/\[([^]]*)\]\(([^):]*)\)/\1: \2/g'; }
+notes=$(section "$version")
+printf '# machined %s\n%s\n' "$version" "${notes:-$(section Unreleased)}" >"$out/RELEASE_NOTES.md"
+
+# What has a say in the bytes besides the commit, the keys, and what the bill of materials lists.
+{
+    echo "commit $(git describe --always --abbrev=40 --dirty --exclude='*' 2>/dev/null || echo unknown)"
+    rustc -V
+    go version
+    dpkg-query -W -f '${Package} ${Version}\n' binutils cpio cryptsetup-bin dosfstools dpkg erofs-utils fdisk gcc gzip kmod libc-bin libc6-dev \
+        mkosi mtools python3-pefile qemu-utils systemd tar xorriso zstd
+} >"$out/BUILDINFO"
+
+cp "$keys"/{root.pem,keys.pem,keys.sig} "$out/"
+chmod 644 "$out"/*
+sums=$(cd "$out" && sha256sum -- *)
+echo "$sums" >"$out/SHA256SUMS"
+openssl pkeyutl -sign -rawin -inkey "$keys/release.key" -in "$out/SHA256SUMS" -out "$out/SHA256SUMS.sig"
+rm -rf "$folder"
+mv -T "$out" "$folder"
+ls -lh "$folder"

@@ -1,0 +1,59 @@
+"""sbom IMAGE FOLDER VERSION CACHE: writes a bill of materials of the image and one of machinectl, in CycloneDX, and an archive of all
+their licenses. It fails over a program that it cannot account for, and over a part without a license."""
+
+import gzip
+import io
+import json
+import sys
+import tarfile
+import tempfile
+import uuid
+from pathlib import Path
+
+import contents
+import crates
+from component import recognize
+
+
+def write_bill(folder, kind, name, version, components):
+    entries = sorted((component.as_cyclonedx() for component in components), key=lambda entry: entry["purl"])
+    subject = {"type": kind, "bom-ref": name, "name": name, "version": version, "licenses": [{"expression": "Apache-2.0"}]}
+    bill = {
+        "bomFormat": "CycloneDX",
+        "specVersion": "1.5",
+        # By its content, and without a date: a second build writes the same.
+        "serialNumber": uuid.uuid5(uuid.NAMESPACE_URL, json.dumps([subject, entries])).urn,
+        "version": 1,
+        "metadata": {"component": subject},
+        "components": entries,
+        "dependencies": [{"ref": name, "dependsOn": [entry["bom-ref"] for entry in entries]}],
+    }
+    (folder / f"{name}-{version}.cdx.json").write_text(json.dumps(bill, indent=1) + "\n")
+
+
+def write_licenses(path, components):
+    texts = {f"{each.kind}/{each.name}@{each.version}/{text.name}": text for each in components for text in each.texts}
+    # Debian's copyright files point to these.
+    texts.update((f"deb/common-licenses/{text.name}", text) for text in Path("/usr/share/common-licenses").iterdir())
+    with gzip.GzipFile(path, "wb", mtime=0) as packed, tarfile.open(fileobj=packed, mode="w") as archive:
+        for name, text in sorted(texts.items()):
+            content = text.read_bytes()
+            entry = tarfile.TarInfo(f"licenses/{name}")
+            entry.size = len(content)
+            archive.addfile(entry, io.BytesIO(content))
+
+
+def main(image, folder, version, cache):
+    folder = Path(folder).resolve()
+    with tempfile.TemporaryDirectory(dir=folder, prefix=".sbom.") as work:
+        system = contents.of_image(Path(image).resolve(), Path(work), cache)
+        client = crates.linked_into(["machinectl"])
+        recognize(system + client)
+        if silent := [each.purl for each in system + client if not each.expression and not each.licenses]:
+            sys.exit("sbom: no license is known of:\n  " + "\n  ".join(sorted(silent)))
+        write_bill(folder, "operating-system", "machined", version, system)
+        write_bill(folder, "application", "machinedctl", version, client)
+        write_licenses(folder / "licenses.tar.gz", system + client)
+
+
+main(*sys.argv[1:])
