@@ -40,6 +40,7 @@ boot_parts() {
     rm -r "$lib/systemd/boot"
     cat "$lib"/firmware/intel-ucode/* >"$base/boot/ucode/kernel/x86/microcode/GenuineIntel.bin"
     cat "$lib"/firmware/amd-ucode/*.bin >"$base/boot/ucode/kernel/x86/microcode/AuthenticAMD.bin"
+    find "$base/boot/ucode" -exec touch -d @0 {} +
     (cd "$base/boot/ucode" && find kernel | LC_ALL=C sort | cpio --quiet --reproducible -R 0:0 -H newc -o) >"$base/boot/microcode"
     rm -r "$lib"/firmware/{intel,amd}-ucode "$base/boot/ucode"
     debian_file "$2" systemd-ukify usr/bin/ukify >"$base/boot/ukify"

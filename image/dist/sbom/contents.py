@@ -34,6 +34,9 @@ def of_image(image, work, cache):
     run("bash", "-o", "pipefail", "-c", 'zstd -dc "$0" | cpio --quiet -id', image / "initrd", cwd=initrd)
 
     packages = set().union(*map(base.below, BOOT))
+    # Some have nothing but links, as the one of init and shutdown.
+    links = ("/" + str(file.relative_to(root)) for file in root.rglob("*") if file.is_symlink())
+    packages.update(base.owners[link] for link in links if link in base.owners)
     rust, go, strangers = [], [], []
     for path, file in files(root):
         if owner := base.owner(path.removeprefix("/usr/share/factory"), file):
