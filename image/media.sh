@@ -45,6 +45,7 @@ mcopy -i "$work/esp" "$work/machined.cred" ::loader/credentials/
 mcopy -i "$work/esp" "$out/medium.efi" ::EFI/BOOT/BOOTX64.EFI
 mkdir "$work/iso"
 printf 'A machine with UEFI starts from this medium. It waits for its config then: machinectl install.\n' >"$work/iso/README.TXT"
+touch -d @0 "$work/iso"{,/README.TXT}
 quietly xorriso -as mkisofs -V MACHINED -o "$out/medium.iso" -append_partition 2 C12A7328-F81F-11D2-BA4B-00A0C93EC93B "$work/esp" \
     -appended_part_as_gpt -e --interval:appended_partition_2:all:: -no-emul-boot "$work/iso"
 mv -T "$out" "$image/media"
