@@ -22,6 +22,7 @@ pub mod release;
 pub mod render;
 pub mod renewal;
 pub mod reset;
+pub mod rollout;
 pub mod serving;
 pub mod snapshot;
 pub mod stages;

@@ -5,5 +5,5 @@ mod refusals;
 mod version;
 
 pub use manifest::{FORMAT, Manifest, Part, Partition, Place, Start};
-pub use refusals::{Here, refusals};
+pub use refusals::{Here, no_room, refusals};
 pub use version::Version;

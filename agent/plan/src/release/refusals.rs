@@ -68,15 +68,20 @@ pub fn refusals(manifest: &Manifest, here: &Here<'_>) -> Vec<String> {
             here.etcd
         ));
     }
-    let needs = manifest.bytes().saturating_add(SPARE);
-    if here.free < needs {
-        found.push(format!(
+    found.extend(no_room(manifest.bytes(), here.free));
+    found
+}
+
+/// Why so many bytes do not go onto a state partition that has so many free.
+pub fn no_room(bytes: u64, free: u64) -> Option<String> {
+    let needs = bytes.saturating_add(SPARE);
+    (free < needs).then(|| {
+        format!(
             "it needs {} MB on the state partition, and {} MB are free: machinectl health says what fills it",
             needs / 1_000_000,
-            here.free / 1_000_000
-        ));
-    }
-    found
+            free / 1_000_000
+        )
+    })
 }
 
 fn of_kubernetes(manifest: &Manifest, here: &Here<'_>) -> Option<String> {

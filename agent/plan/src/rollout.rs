@@ -1,0 +1,25 @@
+//! A whole cluster goes to one version. The record says how far each machine is; one control plane, the leader, asks the machines, has
+//! [`step`] plan, writes the record unless it has changed meanwhile, and only then gives orders (docs/decisions/0024).
+
+mod begin;
+mod follow;
+mod gate;
+mod hours;
+mod leader;
+mod options;
+mod record;
+mod seen;
+mod steer;
+mod step;
+#[cfg(test)]
+mod tests;
+
+pub use begin::{Asked, Order};
+pub use gate::Gate;
+pub use hours::Hours;
+pub use leader::{Follower, LEASE};
+pub use options::{Bound, Options};
+pub use record::{FellBack, Machine, Phase, Rollout, State};
+pub use seen::{Answer, Listed, Listing, Open, Report, Seen, Trial};
+pub use steer::Steer;
+pub use step::{Effect, Step, step};

@@ -1,0 +1,264 @@
+//! How far one machine is, by what it says.
+
+use super::record::{Machine, Spent, State};
+use super::seen::{Answer, Report};
+use super::{Effect, Options};
+use crate::release::Version;
+
+/// How often giving it the release may come to nothing.
+const TRIES: u8 = 5;
+
+/// What all machines are judged by in one look.
+pub(super) struct Terms<'a> {
+    pub version: Version,
+    pub options: &'a Options,
+    pub passed_ms: u64,
+    pub aborted: bool,
+    /// Whether others have yet to begin: one that was done and is not well counts as away then.
+    pub more_to_come: bool,
+    /// Whether it is the first of its role.
+    pub first: bool,
+}
+
+/// What concerns more than the machine.
+pub(super) enum News {
+    /// It has gone over by this order.
+    Proved,
+    Failed(String),
+    FellBack(String),
+    Do(Effect),
+}
+
+/// Takes in what came of an effect.
+pub(super) fn answered(machine: &mut Machine, answer: &Answer) -> Option<News> {
+    match (&mut machine.state, answer) {
+        (State::Pending, Answer::Prepared(generation)) => {
+            machine.state = State::Prepared {
+                generation: *generation,
+            };
+            machine.say("");
+        }
+        (State::Pending, Answer::Refused(why)) => return Some(News::Failed(why.clone())),
+        (State::Pending, Answer::NotNow(why)) => return tried(machine, why),
+        (State::Upgrading { accepted, .. }, Answer::Accepted) => {
+            *accepted = true;
+            machine.spent = Spent::default();
+        }
+        (State::Upgrading { .. }, Answer::NotNow(why)) => machine.say(why),
+        _ => {}
+    }
+    None
+}
+
+fn tried(machine: &mut Machine, why: &str) -> Option<News> {
+    machine.spent.tries += 1;
+    machine.say(why);
+    (machine.spent.tries >= TRIES)
+        .then(|| News::Failed(format!("it was not prepared in {TRIES} tries: {why}")))
+}
+
+/// Takes in that it does not answer.
+pub(super) fn silent(machine: &mut Machine, why: &str, terms: &Terms<'_>) -> Option<News> {
+    let why = format!("it does not answer: {why}");
+    machine.absent = true;
+    match machine.state {
+        State::Pending | State::Prepared { .. } => {
+            machine.spent = Spent::default();
+            machine.say(&why);
+            None
+        }
+        State::Done if terms.more_to_come => {
+            machine.enter(State::Proving { ordered: false }, &why);
+            None
+        }
+        State::Upgrading { .. } | State::Proving { .. } => unwell(machine, &why, terms),
+        State::Done | State::Failed | State::Skipped => None,
+    }
+}
+
+/// Takes in what it says.
+pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -> Option<News> {
+    let was_absent = std::mem::take(&mut machine.absent);
+    machine.running = Some(report.running);
+    if report.running == terms.version {
+        return runs_it(machine, report, terms);
+    }
+    let left = report
+        .left(terms.version)
+        .map(|why| News::FellBack(why.to_owned()));
+    match machine.state.clone() {
+        State::Pending | State::Prepared { .. } if left.is_some() && !machine.retried => left,
+        State::Pending | State::Prepared { .. }
+            if report.running > terms.version && !terms.options.downgrade =>
+        {
+            machine.enter(State::Skipped, "it runs a later version");
+            None
+        }
+        State::Pending => {
+            let busy = report.busy();
+            machine.absent = busy.is_some();
+            if machine.absent || was_absent {
+                machine.say(&busy.unwrap_or_default());
+            }
+            None
+        }
+        State::Prepared { generation } => prepared(machine, generation, report, terms),
+        // In the boot of the order a fall back is an earlier one.
+        State::Upgrading { boot, .. } if boot != report.boot && left.is_some() => left,
+        State::Upgrading {
+            generation,
+            boot,
+            accepted,
+        } => {
+            let accepted = accepted && boot == report.boot;
+            ordered(machine, (generation, accepted), report, terms)
+        }
+        State::Proving { .. } | State::Done => left.or_else(|| {
+            Some(News::Failed(format!(
+                "it runs version {} again",
+                report.running
+            )))
+        }),
+        State::Failed | State::Skipped => None,
+    }
+}
+
+fn prepared(
+    machine: &mut Machine,
+    generation: u64,
+    report: &Report,
+    terms: &Terms<'_>,
+) -> Option<News> {
+    if report.other != Some(terms.version) {
+        machine.state = State::Pending;
+        return tried(machine, "the release is no longer beside its system");
+    }
+    if report.generation != generation {
+        machine.enter(
+            State::Pending,
+            "its config has changed: the new version is asked about it again",
+        );
+        return None;
+    }
+    let unwell = report.unwell();
+    machine.absent = unwell.is_some();
+    machine.say(&unwell.unwrap_or_default());
+    None
+}
+
+/// It runs the old version still. `accepted`: it has taken the order in this boot.
+fn ordered(
+    machine: &mut Machine,
+    (generation, accepted): (u64, bool),
+    report: &Report,
+    terms: &Terms<'_>,
+) -> Option<News> {
+    let upgrade = report.order.as_ref().filter(|order| order.upgrade);
+    machine.state = State::Upgrading {
+        generation,
+        boot: report.boot.clone(),
+        accepted: accepted || upgrade.is_some(),
+    };
+    if let Some(order) = upgrade {
+        let options = terms.options;
+        let limit = [
+            options.drain_seconds,
+            options.budget_seconds,
+            options.timeout_seconds,
+        ];
+        machine.spent.draining_ms += terms.passed_ms;
+        machine.say(&report.busy().unwrap_or_default());
+        return match machine.spent.draining_ms > limit.map(millis).iter().sum() {
+            true => Some(News::Failed(format!(
+                "it does not go down: {}",
+                machine.note
+            ))),
+            false => terms.aborted.then(|| {
+                News::Do(Effect::CallOff {
+                    machine: machine.name.clone(),
+                    order: order.id.clone(),
+                })
+            }),
+        };
+    }
+    if accepted && !terms.aborted {
+        let why = report
+            .called_off
+            .as_deref()
+            .unwrap_or("machinectl events says why");
+        return Some(News::Failed(format!("its upgrade was called off: {why}")));
+    }
+    if let Some(why) = report.unwell() {
+        return unwell(machine, &why, terms);
+    }
+    // The order did not reach it, was refused, or went with its power. All is asked anew before it is given again.
+    let note = match machine.note.as_str() {
+        "" => "it does not take the order".to_owned(),
+        note => note.to_owned(),
+    };
+    let news = unwell(machine, &note, terms);
+    if report.other == Some(terms.version) && report.generation == generation {
+        machine.state = State::Prepared { generation };
+    } else {
+        machine.state = State::Pending;
+    }
+    news
+}
+
+fn runs_it(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -> Option<News> {
+    let ordered = matches!(
+        machine.state,
+        State::Upgrading { .. } | State::Proving { ordered: true }
+    );
+    match (&machine.state, report.unwell()) {
+        (_, None) => machine.state = State::Proving { ordered },
+        (State::Failed | State::Skipped, _) => return None,
+        (State::Done, _) if !terms.more_to_come => return None,
+        (_, Some(why)) => {
+            machine.state = State::Proving { ordered };
+            return unwell(machine, &why, terms);
+        }
+    }
+    let options = terms.options;
+    let watched = match ordered && !terms.aborted {
+        true if terms.first => options.pause_seconds.max(options.canary_seconds),
+        true => options.pause_seconds,
+        false => 0,
+    };
+    let well = machine
+        .spent
+        .well_ms
+        .map_or(0, |well| well + terms.passed_ms);
+    if well < millis(watched) {
+        machine.spent.well_ms = Some(well);
+        machine.say(&format!(
+            "it is well, and has to stay so for {}",
+            span(watched)
+        ));
+        return None;
+    }
+    machine.enter(State::Done, "");
+    ordered.then_some(News::Proved)
+}
+
+/// Its time runs out.
+fn unwell(machine: &mut Machine, why: &str, terms: &Terms<'_>) -> Option<News> {
+    let limit = terms.options.timeout_seconds;
+    machine.spent.unwell_ms += terms.passed_ms;
+    machine.spent.well_ms = None;
+    machine.say(why);
+    (machine.spent.unwell_ms > millis(limit))
+        .then(|| News::Failed(format!("after {} {why}", span(limit))))
+}
+
+fn millis(seconds: u32) -> u64 {
+    u64::from(seconds) * 1000
+}
+
+fn span(seconds: u32) -> String {
+    match seconds {
+        3600.. if seconds.is_multiple_of(3600) => format!("{}h", seconds / 3600),
+        60.. if seconds.is_multiple_of(60) => format!("{}m", seconds / 60),
+        _ => format!("{seconds}s"),
+    }
+}

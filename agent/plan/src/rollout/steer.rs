@@ -1,0 +1,91 @@
+//! What people say to a rollout.
+
+use super::record::{Phase, Rollout, State, some};
+
+/// An order about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Steer {
+    /// No machine begins; those that have are followed.
+    Pause,
+    /// It goes on.
+    Resume {
+        /// With those that failed; else without them.
+        retry: bool,
+    },
+    /// No machine begins any more, and those that have not gone down yet stay.
+    Abort,
+}
+
+impl Rollout {
+    /// As it is after the order. One that is carried out already changes nothing.
+    pub fn steered(mut self, steer: Steer, by: &str) -> Result<Self, String> {
+        (self.phase, self.message) = match (steer, self.phase) {
+            (Steer::Abort, Phase::Aborted) | (Steer::Pause, Phase::Paused | Phase::Stopped) => {
+                return Ok(self);
+            }
+            (_, Phase::Aborted | Phase::Done) => {
+                return Err(format!(
+                    "the rollout of {} is {}: machinectl rollout start begins another",
+                    self.version,
+                    self.phase.word()
+                ));
+            }
+            (Steer::Abort, _) => (Phase::Aborted, format!("by {by}")),
+            (Steer::Pause, _) => (Phase::Paused, format!("by {by}")),
+            (Steer::Resume { retry }, phase) => {
+                self.go_on(retry)?;
+                if phase.goes_on() {
+                    return Ok(self);
+                }
+                (Phase::Running, format!("resumed by {by}"))
+            }
+        };
+        Ok(self)
+    }
+
+    fn go_on(&mut self, retry: bool) -> Result<(), String> {
+        let needed = self
+            .machines
+            .iter()
+            .filter(|one| one.state == State::Failed && !one.is_worker());
+        let needed = some(needed.map(|one| one.name.as_str()));
+        if !retry && !needed.is_empty() {
+            return Err(format!(
+                "it cannot go on without {needed}: machinectl rollout resume --retry tries that again"
+            ));
+        }
+        for one in self
+            .machines
+            .iter_mut()
+            .filter(|one| one.state == State::Failed)
+        {
+            if retry {
+                one.enter(State::Pending, "");
+                one.retried = true;
+            } else {
+                one.state = State::Skipped;
+            }
+        }
+        Ok(())
+    }
+
+    /// What a person can do about how it stands.
+    pub fn next_step(&self) -> String {
+        let failed = |worker| {
+            self.machines
+                .iter()
+                .any(|one| one.state == State::Failed && one.is_worker() == worker)
+        };
+        match self.phase {
+            Phase::Stopped if failed(false) => "machinectl rollout resume --retry tries it again; machinectl rollout abort ends it",
+            Phase::Stopped if failed(true) => {
+                "machinectl rollout resume goes on without what failed, and with --retry tries that again; machinectl rollout abort ends it"
+            }
+            Phase::Stopped => "what failed is well on the new version by now: machinectl rollout resume",
+            Phase::Paused => "machinectl rollout resume",
+            Phase::Waiting => "for a machine that is gone for good: kubectl delete node",
+            _ => "",
+        }
+        .to_owned()
+    }
+}
