@@ -49,6 +49,20 @@ groups:
     annotations:
       summary: "{{ $labels.unit }}{{ $labels.pod }} of {{ $labels.machine }} ends again and again."
       runbook: "machinectl logs -n {{ $labels.machine }} UNIT; of a pod, machinectl health quotes its last lines."
+  - alert: RolloutStopped
+    expr: max by (version) (machined_rollout{state="stopped"})
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The rollout of {{ $labels.version }} has stopped at a machine that failed."
+      runbook: "machinectl rollout status names the machine, the reason, and how to go on."
+  - alert: RolloutHeld
+    expr: max by (version) (machined_rollout{state="held"})
+    for: 2h
+    labels: {severity: warning}
+    annotations:
+      summary: "The rollout of {{ $labels.version }} has been held for two hours."
+      runbook: "machinectl rollout status names the gate or the machine that holds it."
 - name: etcd
   rules:
   - alert: EtcdNoLeader

@@ -152,3 +152,25 @@ tests:
       exp_annotations:
         summary: "The last proven copy of etcd's data is 3h 2m 0s old, by the word of cp1."
         runbook: "machinectl health says what fails; machinectl etcd backups lists what there is; machinectl etcd snapshot takes one by hand."
+- interval: 1m
+  input_series:
+  - {series: 'machined_rollout{machine="cp1",version="1.2.0",state="held"}', values: '1x130 stale'}
+  - {series: 'machined_rollout{machine="cp1",version="1.2.0",state="stopped"}', values: '_x131 1x20'}
+  - {series: 'machined_rollout{machine="cp2",version="1.2.0",state="stopped"}', values: '_x131 1x20'}
+  alert_rule_test:
+  - {eval_time: 119m, alertname: RolloutHeld, exp_alerts: []}
+  - {eval_time: 130m, alertname: RolloutStopped, exp_alerts: []}
+  - eval_time: 121m
+    alertname: RolloutHeld
+    exp_alerts:
+    - exp_labels: {severity: warning, version: 1.2.0}
+      exp_annotations:
+        summary: "The rollout of 1.2.0 has been held for two hours."
+        runbook: "machinectl rollout status names the gate or the machine that holds it."
+  - eval_time: 140m
+    alertname: RolloutStopped
+    exp_alerts:
+    - exp_labels: {severity: warning, version: 1.2.0}
+      exp_annotations:
+        summary: "The rollout of 1.2.0 has stopped at a machine that failed."
+        runbook: "machinectl rollout status names the machine, the reason, and how to go on."

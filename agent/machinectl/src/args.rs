@@ -17,6 +17,7 @@ mod install;
 mod logs;
 mod power;
 mod reset;
+mod rollout;
 mod rotate;
 mod support;
 mod token;
@@ -36,6 +37,7 @@ pub use install::{InstallArgs, MediaArgs};
 pub use logs::{EventsArgs, LogsArgs};
 pub use power::{PowerArgs, RebootArgs};
 pub use reset::{ResetArgs, Wiped};
+pub use rollout::{Follow, RolloutCommand, StartRolloutArgs};
 pub use rotate::{EncryptionKeyArgs, RotateCommand};
 pub use support::SupportArgs;
 pub use token::{CreateTokenArgs, TokenCommand, TokenUsage};
@@ -254,6 +256,9 @@ pub enum Command {
     Upgrade(UpgradeArgs),
     /// Bring machines back to the version that they had before, by the same means.
     Rollback(RollbackArgs),
+    /// Have a whole cluster go to another version by itself, and watch, pause or end that.
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
     /// Take machines out of their cluster and wipe them: they wait for a config then, as new ones do.
     ///
     /// What will be lost is listed first, and all machines are asked what speaks against it. Several go one after the other.

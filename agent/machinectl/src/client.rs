@@ -12,6 +12,7 @@ use machine_pki::CertificateFacts;
 use machined_proto::MESSAGE_LIMIT;
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
+use machined_proto::v1::rollout_service_client::RolloutServiceClient;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -172,6 +173,11 @@ impl Link {
         MachineServiceClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_LIMIT)
             .max_encoding_message_size(MESSAGE_LIMIT)
+    }
+
+    /// Those about its cluster's rollout.
+    pub fn rollouts(&self) -> RolloutServiceClient<Channel> {
+        RolloutServiceClient::new(self.channel.clone())
     }
 
     /// The calls of a machine without a config.

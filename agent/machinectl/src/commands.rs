@@ -19,6 +19,7 @@ mod plan;
 mod power;
 mod render;
 mod reset;
+mod rollout;
 mod rotate;
 mod services;
 mod status;
@@ -30,6 +31,7 @@ mod version;
 
 pub(crate) use bootstrap::has_begun;
 pub(crate) use etcd::care::mebibytes;
+pub(crate) use rollout::shown::line as rollout_line;
 
 use crate::args::{Cli, Command};
 use crate::dashboard;
@@ -67,6 +69,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Shutdown(args) => power::shutdown(common, args).await,
         Command::Upgrade(args) => upgrade::run(common, args).await,
         Command::Rollback(args) => upgrade::rollback(common, args).await,
+        Command::Rollout(command) => Box::pin(rollout::run(common, command)).await,
         Command::Reset(args) => reset::run(common, args).await,
         Command::Cancel { order } => power::cancel(common, order.unwrap_or_default()).await,
         Command::Context(command) => context::run(common, command),

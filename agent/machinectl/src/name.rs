@@ -16,6 +16,7 @@ const OTHER: &str = "machinedctl";
 const SPEAKING: &[&str] = &[
     "apply-config",
     "bootstrap",
+    "cancel",
     "config",
     "confirm",
     "dashboard",
@@ -28,7 +29,9 @@ const SPEAKING: &[&str] = &[
     "logs",
     "plan",
     "reboot",
+    "reset",
     "rollback",
+    "rollout",
     "services",
     "shutdown",
     "status",

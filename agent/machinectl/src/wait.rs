@@ -66,12 +66,17 @@ impl Progress {
         }
     }
 
+    /// That needs no line.
+    pub fn knows(&mut self, thing: &str, state: &str) {
+        self.shown.insert(thing.to_owned(), state.to_owned());
+    }
+
     /// Prints one line if it differs from the last one about the same thing.
     pub fn tell(&mut self, thing: &str, state: &str) {
         if self.shown.get(thing).is_some_and(|shown| shown == state) {
             return;
         }
-        self.shown.insert(thing.to_owned(), state.to_owned());
+        self.knows(thing, state);
         crate::tell!(
             "[{:>6}] {}: {thing}: {state}",
             time::span(self.began.elapsed()),

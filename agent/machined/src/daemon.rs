@@ -12,6 +12,7 @@ use machine_node::journal::Journal;
 use machine_node::kubelet::CertificateRequests;
 use machine_node::ledger::Ledger;
 use machine_node::orders::Orders;
+use machine_node::rollout::Kept;
 use machine_node::systemd::Systemd;
 use machine_node::{LEAVING, NOTES, Node, Tell, boot, devices, files, image, trial};
 use tokio::net::TcpListener;
@@ -26,6 +27,7 @@ use crate::maintenance;
 use crate::network_trial;
 use crate::node_control::NodeControl;
 use crate::reconcile::Reconciler;
+use crate::rollout::Rollouts;
 use crate::status::Board;
 use crate::triggers;
 use crate::wake::Wake;
@@ -159,12 +161,18 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
         wake: wake.clone(),
     };
     let journal = Journal::default();
+    let rollouts = Rollouts::new(
+        Arc::clone(&ledger),
+        Arc::clone(&board),
+        Kept::new(&state.join("rollout")),
+    );
     let parts = Parts {
         ledger: Arc::clone(&ledger),
         board: Arc::clone(&board),
         wake: wake.clone(),
         control: Arc::new(control),
         orders,
+        rollouts: rollouts.clone(),
         audit,
         journal: journal.clone(),
     };
@@ -199,6 +207,7 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
         () = triggers::watch_serving(Arc::clone(&node), Arc::clone(&ledger), wake.clone()) => {}
         () = triggers::watch_nodes(node, Arc::clone(&ledger), wake.clone()) => {}
         () = identity.keep(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
+        () = rollouts.follow() => {}
         () = triggers::poll(wake.clone()) => {}
         () = network_trial::watch(Arc::clone(&ledger), Arc::clone(&board), wake.clone()) => {}
         () = triggers::watch_units(systemd, wake) => {}

@@ -12,6 +12,7 @@ mod no_state;
 mod node_control;
 mod readyz;
 mod reconcile;
+mod rollout;
 mod status;
 mod triggers;
 mod wake;

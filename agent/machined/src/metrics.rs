@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use machine_node::pressure::Pressure;
 use machine_plan::observed::Probe;
+use machine_plan::rollout::{Rollout, State};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
 use prometheus_client::metrics::MetricType;
@@ -55,6 +56,12 @@ impl Collector for Metrics {
 pub fn text(board: &Board, pressure: &[Pressure]) -> String {
     let mut all = of_status(board);
     all.extend(of_look(board));
+    all.extend(
+        board
+            .rollout()
+            .iter()
+            .flat_map(|rollout| of_rollout(rollout)),
+    );
     all.extend(of_pressure(pressure));
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Metrics(all)));
@@ -288,6 +295,33 @@ fn of_look(board: &Board) -> Vec<Metric> {
     ]
 }
 
+fn of_rollout(rollout: &Rollout) -> [Metric; 2] {
+    let labels = vec![
+        ("version", rollout.version.to_string()),
+        ("state", rollout.phase.word().to_owned()),
+    ];
+    let machines = State::WORDS.map(|word| {
+        let count = rollout
+            .machines
+            .iter()
+            .filter(|one| one.state.word() == word)
+            .count();
+        (vec![("state", word.to_owned())], number(count as u64))
+    });
+    [
+        gauge(
+            "machined_rollout",
+            "The cluster's last rollout, and how it stands.",
+            vec![(labels, 1.0)],
+        ),
+        gauge(
+            "machined_rollout_machines",
+            "Its machines, by how far they are.",
+            machines.to_vec(),
+        ),
+    ]
+}
+
 fn of_pressure(pressure: &[Pressure]) -> [Metric; 2] {
     let samples = |seconds: fn(&Pressure) -> f64| {
         let sample = |one: &Pressure| (vec![("resource", one.resource.to_owned())], seconds(one));
@@ -353,6 +387,24 @@ mod tests {
         assert!(text.contains(waited), "{text}");
         assert!(text.ends_with("# EOF\n"));
         assert!(!text.contains("1 MiB left"), "sentences are no labels");
+    }
+
+    #[test]
+    fn a_rollout_is_a_word_and_its_machines_are_counted() {
+        let board = Board::default();
+        assert!(!text(&board, &[]).contains("machined_rollout"));
+        board.set_rollout(
+            Rollout::read(include_str!("../../plan/src/rollout/tests/format-1.json")).ok(),
+        );
+        let text = text(&board, &[]);
+        assert!(
+            text.contains("machined_rollout{version=\"1.2.0\",state=\"stopped\"} 1"),
+            "{text}"
+        );
+        assert!(
+            text.contains("machined_rollout_machines{state=\"failed\"} 1"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@ use machine_node::conditions::{Condition, Source};
 use machine_node::time::now_ms;
 use machine_plan::desired::Desired;
 use machine_plan::observed::Observed;
+use machine_plan::rollout::Rollout;
 use machine_plan::verdict::Plan;
 use tokio::sync::{broadcast, watch};
 
@@ -84,6 +85,7 @@ pub struct Board {
     status: watch::Sender<Status>,
     outcomes: Mutex<BTreeMap<&'static str, u64>>,
     intermediates: Mutex<Option<Arc<Intermediates>>>,
+    rollout: Mutex<Option<Arc<Rollout>>>,
     ring: Mutex<Ring>,
     live: broadcast::Sender<Event>,
     conditions: Mutex<BTreeMap<Source, Vec<Condition>>>,
@@ -104,6 +106,7 @@ impl Default for Board {
             status: watch::Sender::new(Status::default()),
             outcomes: Mutex::default(),
             intermediates: Mutex::default(),
+            rollout: Mutex::default(),
             ring: Mutex::default(),
             live: broadcast::Sender::new(KEPT),
             conditions: Mutex::default(),
@@ -182,6 +185,16 @@ impl Board {
     /// The last look's intermediates; none before the first.
     pub fn intermediates(&self) -> Option<Arc<Intermediates>> {
         lock(&self.intermediates).clone()
+    }
+
+    /// The cluster's last rollout, as this control plane has last read it.
+    pub fn rollout(&self) -> Option<Arc<Rollout>> {
+        lock(&self.rollout).clone()
+    }
+
+    /// Puts that up.
+    pub fn set_rollout(&self, rollout: Option<Rollout>) {
+        *lock(&self.rollout) = rollout.map(Arc::new);
     }
 
     /// Records an event and returns its number.

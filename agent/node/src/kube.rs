@@ -33,8 +33,9 @@ use super::NodeError;
 pub use client::{KubeClient, Patch, escaped};
 pub use connector::{ClientIdentity, Connector, host_and_port, tls};
 pub use error::Error;
+pub(crate) use objects::Metadata;
 pub use objects::{List, NodeObject, Pod};
-pub use resource::eviction_version;
+pub use resource::{collection, eviction_version};
 use watched::Watched;
 
 /// All nodes, in the API.
@@ -42,7 +43,7 @@ pub const NODES: &str = "/api/v1/nodes";
 
 /// The same for who is content with what the API server's cache has: that is new enough, and costs
 /// etcd nothing.
-const ALL_NODES: &str = "/api/v1/nodes?resourceVersion=0";
+pub(crate) const ALL_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 
 const KUBELET: &str = "/etc/kubernetes/kubelet.conf";
 const KUBELET_CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";

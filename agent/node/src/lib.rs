@@ -51,6 +51,7 @@ pub mod reachability;
 pub mod release;
 pub mod reset;
 mod retire;
+pub mod rollout;
 pub mod routes;
 
 pub mod signer;

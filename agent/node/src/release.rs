@@ -1,7 +1,8 @@
-//! Another version of this system: what is known of those here, and how one gets beside the one that runs. The agent receives it
-//! (`api/machine/upgrade.rs`); systemd starts what writes to disks, with the rights for that.
+//! Another version of this system: what is known of those here, and how one gets beside the one that runs. The agent receives it;
+//! systemd starts what writes to disks, with the rights for that.
 
 mod accepts;
+mod receive;
 mod slot;
 mod write;
 
@@ -19,6 +20,7 @@ use super::{boot_loader, firmware, kernel_arguments};
 use crate::durable;
 
 pub use accepts::accepts;
+pub use receive::{blob, receive};
 pub(crate) use slot::EMPTY;
 
 /// Where a release lies until it is written, and its manifest afterwards.

@@ -25,12 +25,22 @@ const SIGNING_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Link {
     /// Its address, for messages.
     pub at: String,
-    channel: Channel,
+    pub(crate) channel: Channel,
 }
 
 /// Connects to a machine API: at the cluster's endpoint, whichever control plane
 /// machine that leads to holds the authority's key.
 pub async fn connect(
+    at: (&str, u16),
+    secrets: &ClusterSecrets,
+    own: &MachineIdentity,
+) -> anyhow::Result<Link> {
+    connect_to(at.0, at, secrets, own).await
+}
+
+/// The same where the machine has to show this name.
+pub(crate) async fn connect_to(
+    name: &str,
     (host, port): (&str, u16),
     secrets: &ClusterSecrets,
     own: &MachineIdentity,
@@ -39,7 +49,7 @@ pub async fn connect(
     let tls = client(secrets, own)?;
     let stream = async {
         let tcp = TcpStream::connect((host, port)).await?;
-        let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
+        let name = ServerName::try_from(name.to_owned()).map_err(std::io::Error::other)?;
         TlsConnector::from(tls).connect(name, tcp).await
     };
     let stream = tokio::time::timeout(SIGNING_TIMEOUT, stream)

@@ -31,8 +31,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use machine_plan::digest::digest;
 use rand::RngExt;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use serde_json::json;
 
 /// The Kubernetes that the tests are about: that of the programs beside them, which may be an older minor.
 pub fn kubernetes_version() -> String {
@@ -170,4 +172,31 @@ pub async fn within<T>(limit: Duration, what: &str, future: impl Future<Output =
     tokio::time::timeout(limit, future)
         .await
         .unwrap_or_else(|_| panic!("{what}: not within {} s", limit.as_secs()))
+}
+
+/// Waits for what another process does in its own time.
+pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let asked = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    within(Duration::from_secs(60), what, asked).await;
+}
+
+/// Of a release with these two parts, and the Kubernetes and etcd of the tests.
+pub fn manifest(version: &str, usr: &[u8], kernel: &[u8]) -> Vec<u8> {
+    let part = |name: &str, content: &[u8], to| json!({ "name": name, "bytes": content.len(), "sha256": digest(content), "to": to });
+    let id = "8484680c-9521-48c6-9c11-b0720656f69e";
+    let manifest = json!({
+        "format": 1, "product": "machined", "architecture": "x86-64", "version": version,
+        "kubernetes": kubernetes_version(),
+        "etcd": format!("v{}.1", machine_plan::render::embedded_etcd()),
+        "parts": [
+            part("usr", usr, json!({ "partition": { "type": id, "name": "usr", "id": id } })),
+            part("kernel.efi", kernel, json!({ "file": "EFI/machined/1.efi" })),
+        ],
+        "start": { "image": "EFI/machined/1.efi", "arguments": "quiet" },
+    });
+    manifest.to_string().into_bytes()
 }

@@ -1,5 +1,6 @@
 //! Nodes of one cluster, with a load balancer before them.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,10 +41,40 @@ impl Cluster {
         let said = placed(names, 0);
         let words = ["--endpoint", &endpoint, "--control-planes", &said];
         let words = [&words[..], more].concat();
-        let mut cluster = Self::described(story, double, names, &words)?;
-        let to: Vec<_> = cluster.nodes.iter().map(|n| n.address.as_str()).collect();
-        cluster.balancer = Some(Balancer::start(&cluster.programs, &to)?);
-        Ok(cluster)
+        Self::described(story, double, names, &words)?.balanced(0..names.len())
+    }
+
+    /// Control planes, and workers after them.
+    pub fn with_workers(
+        story: &str,
+        double: &str,
+        control_planes: &[&str],
+        workers: &[&str],
+    ) -> anyhow::Result<Self> {
+        let endpoint = format!("{ENDPOINT}:6443");
+        let (serving, working) = (
+            placed(control_planes, 0),
+            placed(workers, control_planes.len()),
+        );
+        let words = [
+            "--endpoint",
+            &endpoint,
+            "--control-planes",
+            &serving,
+            "--workers",
+            &working,
+        ];
+        let cluster = Self::described(story, double, &[control_planes, workers].concat(), &words)?;
+        cluster.balanced(0..control_planes.len())
+    }
+
+    fn balanced(mut self, to: Range<usize>) -> anyhow::Result<Self> {
+        let to: Vec<_> = self.nodes[to]
+            .iter()
+            .map(|node| node.address.as_str())
+            .collect();
+        self.balancer = Some(Balancer::start(&self.programs, &to)?);
+        Ok(self)
     }
 
     /// Control planes, and machines of role `etcd` for their data. The load balancer leads to the former.
@@ -58,11 +89,7 @@ impl Cluster {
         let words = ["--endpoint", &endpoint, "--etcd-nodes", &at];
         let words = [&["--control-planes", &said], &words[..]].concat();
         let names = [etcd, control_planes].concat();
-        let mut cluster = Self::described(story, double, &names, &words)?;
-        let nodes = cluster.nodes.iter().skip(etcd.len());
-        let to: Vec<_> = nodes.map(|n| n.address.as_str()).collect();
-        cluster.balancer = Some(Balancer::start(&cluster.programs, &to)?);
-        Ok(cluster)
+        Self::described(story, double, &names, &words)?.balanced(etcd.len()..names.len())
     }
 
     /// The same, with an address that they hold by turns.

@@ -11,6 +11,7 @@ mod net;
 mod node;
 mod operator;
 mod programs;
+mod releases;
 
 pub use bare::Bare;
 pub use cluster::{Cluster, VIRTUAL_IP};

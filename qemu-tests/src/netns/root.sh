@@ -45,6 +45,11 @@ if [ -z "$MACHINED" ]; then
         mount -o remount,bind,ro "$mounted"
     done
 fi
+# The double says there which version runs.
+if [ -d var/slots ]; then
+    : >run/os-release
+    mount --bind run/os-release usr/lib/os-release
+fi
 # Each power on is a boot of its own.
 cat proc/sys/kernel/random/uuid >run/boot_id
 mount --bind run/boot_id proc/sys/kernel/random/boot_id

@@ -3,6 +3,7 @@
 use machined_proto::v1::{StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 
+use super::rollout::shown;
 use crate::args::{Common, Output, Wait};
 use crate::failure::Failure;
 use crate::fleet::{self, Outcome};
@@ -94,6 +95,14 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
             text.push_str(&step(&next));
         }
     }
+    let rollouts = fleet::good(outcomes).filter_map(|(_, status)| status.rollout.as_ref());
+    if let Some(rollout) = rollouts.max_by_key(|rollout| rollout.looked_ms) {
+        text.push_str(&format!(
+            "\n{}{}",
+            shown::line(rollout),
+            step(&rollout.next_step)
+        ));
+    }
     if !text.ends_with('\n') {
         text.push('\n');
     }
@@ -147,6 +156,7 @@ pub(super) fn shape(status: &StatusResponse) -> Value {
         "lastEvent": status.last_event,
         "revertAt": time::shown(status.revert_at_ms),
         "nextBoot": status.next_boot,
+        "rollout": status.rollout.as_ref().map(shown::summary),
         "goingDown": status.going_down,
         "order": status.order.as_ref().map(|order| json!({
             "id": order.id, "verb": order.verb, "by": order.by, "since": time::shown(order.ordered_ms),

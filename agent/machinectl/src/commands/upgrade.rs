@@ -1,6 +1,6 @@
 //! `upgrade` and `rollback`: all questions first, then one machine after the other, each on the new version and well before the next.
 
-mod file;
+pub(super) mod file;
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -89,6 +89,7 @@ const TABLE: &[(&str, Access)] = &[
     ("/machine.v1.MachineService/EtcdMembers", READER),
     ("/machine.v1.MachineService/EtcdStatus", READER),
     ("/machine.v1.MachineService/EtcdBackups", READER),
+    ("/machine.v1.RolloutService/GetRollout", READER),
     ("/metrics", READER),
     ("/metrics/etcd", READER),
     ("/machine.v1.MachineService/Logs", OPERATOR),
@@ -99,6 +100,8 @@ const TABLE: &[(&str, Access)] = &[
     ("/machine.v1.MachineService/Reboot", OPERATOR),
     ("/machine.v1.MachineService/Shutdown", OPERATOR),
     ("/machine.v1.MachineService/CancelOrder", OPERATOR),
+    ("/machine.v1.RolloutService/PauseRollout", OPERATOR),
+    ("/machine.v1.RolloutService/AbortRollout", OPERATOR),
 ];
 
 /// What the method at this path asks of its caller.

@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use machine_node::journal::Journal;
 use machine_node::ledger::Ledger;
 use machine_node::orders::Orders;
+use machine_node::rollout::Kept;
 pub(crate) use machine_node::testing::cluster::*;
 use machine_pki::AnyCertificate;
 use machine_pki::Issued;
@@ -24,6 +25,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::peer::{EXPORTER_LABEL, EXPORTER_LENGTH};
 use super::{Audit, Credentials, NodeControl, Parts};
+use crate::rollout::Rollouts;
 use crate::status::Board;
 use crate::wake::Wake;
 pub(crate) use node_control::FakeNodeControl;
@@ -72,6 +74,11 @@ pub(crate) async fn served_with(journal: std::path::PathBuf) -> Served {
         wake: Wake::default(),
         control: Arc::clone(&control) as Arc<dyn NodeControl>,
         orders: Arc::clone(&orders),
+        rollouts: Rollouts::new(
+            Arc::clone(&ledger),
+            Arc::clone(&board),
+            Kept::new(&directory.path().join("rollout")),
+        ),
         audit,
         journal: Journal::with(journal),
     };

@@ -22,6 +22,7 @@ mod logs;
 mod machine;
 mod metrics;
 pub mod peer;
+mod rollout;
 mod server;
 pub mod tls;
 mod tokens;
@@ -37,6 +38,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
+use crate::rollout::Rollouts;
 use crate::status::Board;
 use crate::wake::Wake;
 pub use audit::Audit;
@@ -88,6 +90,8 @@ pub struct Parts {
     pub control: Arc<dyn NodeControl>,
     /// The order to go down.
     pub orders: Arc<Orders>,
+    /// The cluster's rollout.
+    pub rollouts: Rollouts,
     /// Where mutating calls are written down.
     pub audit: Audit,
     /// Where logs come from.

@@ -103,6 +103,16 @@ pub struct Taint {
 pub struct NodeStatus {
     pub conditions: Vec<ObjectCondition>,
     addresses: Vec<Address>,
+    #[serde(rename = "nodeInfo")]
+    pub node_info: NodeInfo,
+}
+
+/// What it runs.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct NodeInfo {
+    pub os_image: String,
+    pub kubelet_version: String,
 }
 
 /// Something that is so, or not.

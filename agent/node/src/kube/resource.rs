@@ -29,6 +29,80 @@ struct Resource {
     group: String,
     #[serde(default)]
     version: String,
+    #[serde(default, rename = "shortNames")]
+    short_names: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct GroupList {
+    groups: Vec<Group>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Group {
+    name: String,
+    preferred_version: GroupVersion,
+    versions: Vec<GroupVersion>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct GroupVersion {
+    group_version: String,
+}
+
+/// The path of all objects that kubectl means by this word, in one namespace or in all; none where the cluster has no such resource.
+pub async fn collection(
+    client: &KubeClient,
+    (word, group): (&str, Option<&str>),
+    namespace: Option<&str>,
+) -> Result<Option<String>, Error> {
+    let groups = client.get::<GroupList>("/apis").await?.groups;
+    // As kubectl does: the group's name may be cut short.
+    let meant = groups.iter().filter(|one| {
+        group.is_none_or(|group| format!("{}.", one.name).starts_with(&format!("{group}.")))
+    });
+    let versions = meant.flat_map(|one| {
+        std::iter::once(&one.preferred_version).chain(
+            one.versions
+                .iter()
+                .filter(|other| other.group_version != one.preferred_version.group_version),
+        )
+    });
+    let versions: Vec<_> = group
+        .is_none()
+        .then_some("v1")
+        .into_iter()
+        .chain(versions.map(|one| one.group_version.as_str()))
+        .collect();
+    let called = |r: &Resource| {
+        !r.name.contains('/')
+            && (r.name == word
+                || r.kind.eq_ignore_ascii_case(word)
+                || r.short_names.iter().any(|short| short == word))
+    };
+    let mut unread = None;
+    for version in versions {
+        match client.get::<ResourceList>(&root(version)).await {
+            Ok(found) => {
+                if let Some(found) = found.resources.into_iter().find(called) {
+                    let within = namespace
+                        .filter(|_| found.namespaced)
+                        .map(|name| format!("/namespaces/{}", escaped(name)));
+                    return Ok(Some(format!(
+                        "{}{}/{}",
+                        root(version),
+                        within.unwrap_or_default(),
+                        found.name
+                    )));
+                }
+            }
+            // An aggregated API whose pod is being moved, mostly: another may have it.
+            Err(error) => unread = Some(error),
+        }
+    }
+    unread.map_or(Ok(None), Err)
 }
 
 /// As which version the API server takes an eviction: `policy/v1` since 1.22, only `policy/v1beta1`

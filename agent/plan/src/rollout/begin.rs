@@ -6,6 +6,9 @@ use super::record::{FORMAT, MACHINES, Phase, Rollout, State, clipped, some};
 use super::{Listing, Options, Report};
 use crate::release::Version;
 
+/// Of one machine: more than there are.
+const REASONS: usize = 16;
+
 /// What a person orders.
 #[derive(Debug, Clone)]
 pub struct Order {
@@ -128,7 +131,7 @@ impl Rollout {
                 )),
                 Some(Ok((report, said))) => {
                     one.running = Some(report.running);
-                    whys.extend(said.iter().map(|why| clipped(why)));
+                    whys.extend(said.iter().take(REASONS).map(|why| clipped(why)));
                     whys.extend(
                         report
                             .left(version)

@@ -88,7 +88,7 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
         .map(|why| News::FellBack(why.to_owned()));
     match machine.state.clone() {
         State::Pending | State::Prepared { .. } if left.is_some() && !machine.retried => left,
-        State::Pending | State::Prepared { .. }
+        State::Pending | State::Prepared { .. } | State::Proving { .. } | State::Done
             if report.running > terms.version && !terms.options.downgrade =>
         {
             machine.enter(State::Skipped, "it runs a later version");

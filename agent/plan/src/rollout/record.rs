@@ -284,7 +284,7 @@ impl Rollout {
         self.machines
             .iter()
             .find(next)
-            .filter(|_| !self.phase.is_over())
+            .filter(|_| self.phase.goes_on() || self.phase == Phase::Paused)
     }
 
     /// How many workers may be away now.

@@ -227,10 +227,9 @@ fn may_begin(rollout: &Rollout, seen: &Seen) -> Result<Vec<usize>, (Phase, Strin
                 named(|one| one.state.is_ahead()),
                 named(|one| one.state == State::Skipped),
             ) {
-                (absent, _) if !absent.is_empty() => (
-                    Phase::Waiting,
-                    format!("off or not well, and to go when that is over: {absent}"),
-                ),
+                (absent, _) if !absent.is_empty() => {
+                    (Phase::Waiting, format!("{absent} will go once on and well"))
+                }
                 (_, skipped) if !skipped.is_empty() => (Phase::Done, format!("without {skipped}")),
                 _ => (Phase::Done, String::new()),
             },

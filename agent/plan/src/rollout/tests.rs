@@ -57,7 +57,7 @@ fn two_hundred_machines_go_by_one_order_and_never_more_than_the_bound_are_away()
         assert!((1..=10).contains(&stops), "{stops}");
         assert_eq!(world.most_away, 8, "the bound is used");
         assert!(
-            world.record.message.ends_with("w2, w101, w195"),
+            world.record.message.starts_with("w2, w101, w195 will go"),
             "{}",
             world.record.message
         );
@@ -402,11 +402,31 @@ fn machines_that_join_go_too_unless_they_are_newer_and_those_that_leave_are_not_
     world.until_it_is(Phase::Waiting);
     world.machines.extend(cluster((0, 0, 6)).split_off(4));
     world.machine("w6").report.running = "1.3.0".parse().unwrap();
+    world.machine("cp2").report.running = "1.3.0".parse().unwrap();
     world.machines.retain(|one| one.name != "w4");
     world.until_it_is(Phase::Done);
     assert_eq!(
         (world.state("w5"), world.record.message.as_str()),
-        ("done", "without w6")
+        ("done", "without cp2, w6")
+    );
+}
+
+#[test]
+fn a_downgrade_takes_machines_with_a_later_version() {
+    let mut machines = cluster((0, 3, 2));
+    machines[0].report.running = "1.3.0".parse().unwrap();
+    let mut world = World::new(
+        machines,
+        Options {
+            downgrade: true,
+            ..Options::default()
+        },
+        0,
+    );
+    world.until_it_is(Phase::Done);
+    assert_eq!(
+        (world.machine("w1").report.running, world.state("w1")),
+        (new(), "done")
     );
 }
 

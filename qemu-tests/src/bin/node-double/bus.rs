@@ -14,7 +14,7 @@ use crate::beside::Beside;
 use crate::containers::Pods;
 use crate::services::Services;
 use crate::units::{AGENT, Down, FIREWALL, Units};
-use crate::{agent, clock, kubelet, once, report};
+use crate::{agent, clock, kubelet, once, report, slots};
 
 pub(crate) const ADDRESS: &str = "unix:path=/run/dbus/system_bus_socket";
 const SYSTEMD: &str = "/org/freedesktop/systemd1";
@@ -36,6 +36,7 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
             println!("{}", line.trim_end());
         }
     });
+    slots::boot().context("play the boot loader")?;
     let _bus = start_bus().await?;
     let (units, pods) = (Units::new(), Pods::default());
     let beside = Beside::default();
@@ -171,6 +172,9 @@ impl Manager {
             // It comes back by itself.
             ("restart", AGENT) => self.0.signal(AGENT, Signal::TERM),
             _ if once.is_some() => {}
+            _ if let Some(done) = slots::work(unit) => {
+                done.map_err(|error| fdo::Error::Failed(format!("{error:#}")))?;
+            }
             _ if self.1.job(operation, unit) => {}
             ("stop", _) => {}
             _ => self.0.runs(unit),

@@ -14,6 +14,7 @@ mod kubelet;
 mod once;
 mod report;
 mod services;
+mod slots;
 mod units;
 
 use std::process::ExitCode;

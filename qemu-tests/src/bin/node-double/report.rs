@@ -11,6 +11,8 @@ use crate::http::Door;
 use crate::units::{KUBELET, Units};
 
 const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
+const BOOTSTRAP: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
+const CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const NETWORKS: &str = "/etc/cni/net.d";
 
@@ -47,6 +49,9 @@ pub(crate) async fn run(units: Units) {
 type Last = Option<(Instant, bool)>;
 
 async fn beat(door: &mut Option<Door>, last: &mut Last) -> anyhow::Result<()> {
+    if !Path::new(KUBECONFIG).exists() && Path::new(CERTIFICATE).exists() {
+        own_kubeconfig()?;
+    }
     let Ok(kubeconfig) = std::fs::read_to_string(KUBECONFIG) else {
         return Ok(());
     };
@@ -68,6 +73,17 @@ async fn beat(door: &mut Option<Door>, last: &mut Last) -> anyhow::Result<()> {
         *last = Some((Instant::now(), ready));
     }
     node.let_go(door).await
+}
+
+/// A worker's kubelet writes it, of the one that it would join with and its own certificate.
+fn own_kubeconfig() -> anyhow::Result<()> {
+    let mut kubeconfig: Value = serde_saphyr::from_str(&std::fs::read_to_string(BOOTSTRAP)?)?;
+    kubeconfig["users"][0]["user"] =
+        json!({ "client-certificate": CERTIFICATE, "client-key": CERTIFICATE });
+    qemu_tests::put(
+        Path::new(KUBECONFIG),
+        &serde_saphyr::to_string(&kubeconfig)?,
+    )
 }
 
 struct Node {
@@ -137,6 +153,7 @@ impl Node {
                 condition("PIDPressure", false, "enough"),
                 condition("Ready", ready, message),
             ],
+            "nodeInfo": { "osImage": "machined OS" },
             "capacity": room,
             "allocatable": room,
             "daemonEndpoints": { "kubeletEndpoint": { "Port": 10250 } },

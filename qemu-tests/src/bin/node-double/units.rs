@@ -11,7 +11,7 @@ pub(crate) const FIREWALL: &str = "machined-firewall.service";
 
 /// The units of the image that matter to the agent, and whether they run at boot. One that is only
 /// told of its files does nothing here: the harness sets addresses, and nobody sets the host's kernel.
-const KNOWN: [(&str, bool); 20] = [
+const KNOWN: [(&str, bool); 23] = [
     (AGENT, true),
     (KUBELET, false),
     ("containerd.service", false),
@@ -23,6 +23,9 @@ const KNOWN: [(&str, bool); 20] = [
     ("machined-etcd-restore.service", false),
     ("machined-etcd-send.service", false),
     ("machined-readyz.service", false),
+    ("machined-release@start.service", false),
+    ("machined-release@stay.service", false),
+    ("machined-release@write.service", false),
     ("machined-reset@check.service", false),
     ("machined-reset@start.service", false),
     ("machined-reset@stay.service", false),

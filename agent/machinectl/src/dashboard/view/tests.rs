@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use machined_proto::v1::{
     Condition, EtcdFinding, EtcdMember, EtcdMemberStatus, EtcdStatusResponse, Event, LogLine,
-    Stage, StatusResponse,
+    Rollout, Stage, StatusResponse,
 };
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -179,6 +179,29 @@ fn machines_and_what_the_chosen_one_says() {
     let members = etcd(&answers("etcd.json")[0]);
     dashboard.hear(News::Etcd(Box::new(members)), began);
     shows("etcd", &dashboard, (80, 24), began);
+}
+
+#[test]
+fn a_rollout_is_shown_as_the_control_plane_has_it_that_read_it_last() {
+    let began = Instant::now();
+    let mut dashboard = dashboard(began);
+    for (at, done, state, message) in [
+        (0, 1, "running", ""),
+        (1, 2, "held", "cp3: it does not answer"),
+    ] {
+        let status = dashboard.machines[at].status.as_mut().unwrap();
+        status.rollout = Some(Rollout {
+            version: "1.2.0".into(),
+            state: state.into(),
+            message: message.into(),
+            next: "cp3".into(),
+            looked_ms: done.into(),
+            done,
+            total: 3,
+            ..Rollout::default()
+        });
+    }
+    shows("rollout", &dashboard, (132, 10), began);
 }
 
 #[test]

@@ -64,6 +64,9 @@ fn every_method_has_the_role_stated_here() {
                 | "DeleteToken" | "PrepareUpgrade" | "Upgrade" | "Reset" | "DeleteNode",
             ) => ADMIN,
             ("machine.v1.MachineService", "SignCertificate") => Access::Machine,
+            ("machine.v1.RolloutService", "GetRollout") => READER,
+            ("machine.v1.RolloutService", "PauseRollout" | "AbortRollout") => OPERATOR,
+            ("machine.v1.RolloutService", "StartRollout" | "ResumeRollout" | "GetRelease") => ADMIN,
             _ => panic!("{path}: say who may call it"),
         }
     };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machined_proto::v1::machine_service_server::MachineServiceServer;
+use machined_proto::v1::rollout_service_server::RolloutServiceServer;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -13,6 +14,7 @@ use super::shown::Shown;
 use crate::api::authz::{Access, Role, required};
 use crate::api::budget::{Budgets, Rate};
 use crate::api::limited::Limited;
+use crate::api::rollout::Rollouts;
 use crate::api::{Parts, metrics};
 
 /// Streams at once, over all connections: each of logs is a process. Those of events are counted for themselves, so
@@ -33,6 +35,13 @@ const SIGNED: Rate = Rate {
 pub(in crate::api) async fn routes(parts: Parts, stop: &CancellationToken) -> Routes {
     let places = || Arc::new(Semaphore::new(STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board));
+    let is_long = |path: &str| required(path) == Access::Role(Role::Admin);
+    let rollouts = RolloutServiceServer::new(Rollouts(parts.clone()));
+    let rollouts = Limited {
+        short: rollouts.clone().max_decoding_message_size(SHORT),
+        long: rollouts.max_decoding_message_size(machined_proto::MESSAGE_LIMIT),
+        is_long,
+    };
     let machine = Machine {
         parts,
         streams: places(),
@@ -48,18 +57,20 @@ pub(in crate::api) async fn routes(parts: Parts, stop: &CancellationToken) -> Ro
     let machine = Limited {
         short: limited(SHORT),
         long: limited(machined_proto::MESSAGE_LIMIT),
-        is_long: |path| required(path) == Access::Role(Role::Admin),
+        is_long,
     };
     let (health, health_service) = tonic_health::server::health_reporter();
     let health_service = health_service.max_decoding_message_size(SHORT);
     health.set_serving::<MachineServiceServer<Machine>>().await;
     let routes = Routes::from(metrics)
         .add_service(machine)
+        .add_service(rollouts)
         .add_service(health_service);
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(machined_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("machine.v1.MachineService")
+        .with_service_name("machine.v1.RolloutService")
         .with_service_name("grpc.health.v1.Health")
         .build_v1();
     match reflection {

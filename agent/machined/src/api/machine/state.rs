@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::Machine;
 use super::upgrade::versions;
+use crate::api::rollout::messages::summary;
 use crate::api::{convert, logs};
 
 impl Machine {
@@ -69,6 +70,12 @@ impl Machine {
                 ordered_ms: order.ordered_ms,
             }),
             looked_at: status.generation,
+            rollout: self
+                .parts
+                .board
+                .rollout()
+                .filter(|last| last.is_open())
+                .map(|open| summary(&open)),
             system: Some(versions(&self.parts.control.system())),
         }
     }

@@ -1,20 +1,14 @@
 //! Another version of this system: received and judged here, written by what systemd starts for that (`node/release.rs`).
 
-use std::path::Path;
-
-use data_encoding::HEXLOWER;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
+use machine_node::image;
 use machine_node::release::{self, System};
-use machine_node::{durable, image};
 use machine_pki::{PublicKeys, Signed};
 use machine_plan::machine_order::MachineVerb;
-use machine_plan::release::{Here, Manifest, Part, Version, refusals};
+use machine_plan::release::{Here, Manifest, Version, refusals};
 use machined_proto::v1;
 use machined_proto::v1::prepare_upgrade_request::Part as Sent;
-use sha2::{Digest, Sha256};
-use tokio::fs::File;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,12 +24,10 @@ use crate::api::peer::Peer;
 pub(super) type Answers = BoxStream<'static, Result<v1::PrepareUpgradeResponse, Status>>;
 
 /// Of all the work, in per cent: until it has come, and until it is written.
-const RECEIVED: u64 = 40;
+const RECEIVED: u32 = 40;
 
 /// Manifests and keys are short.
 const HEAD: usize = 256 << 10;
-
-type Answer = mpsc::Sender<Result<v1::PrepareUpgradeResponse, Status>>;
 
 impl Machine {
     /// Judges a release and, unless that is all that was asked for, puts it beside the system that runs.
@@ -84,12 +76,18 @@ impl Machine {
             let _turn = turn;
             let object = format!("version {}", manifest.version);
             let prepared = async {
-                receive(&system.folder, &manifest, parts, &tell).await?;
+                let blobs = parts.map(|part| part.map(release::blob));
+                // Whoever does not keep up misses a line.
+                let came = |percent| {
+                    drop(tell.try_send(Ok(answer("receiving", percent * RECEIVED / 100))))
+                };
+                release::receive(&system.folder, &manifest, blobs, came).await?;
                 let mut progress = control.write_release();
                 while let Some(step) = progress.next().await {
                     let step = step.map_err(Status::failed_precondition)?;
-                    let percent = RECEIVED + u64::from(step.percent) * (100 - RECEIVED) / 100;
-                    said(&tell, &step.step, percent).await;
+                    let percent = RECEIVED + step.percent * (100 - RECEIVED) / 100;
+                    // It goes on, whether anybody listens or not.
+                    let _ = tell.send(Ok(answer(&step.step, percent))).await;
                 }
                 Ok::<_, Status>(())
             };
@@ -244,140 +242,10 @@ pub(super) fn versions(system: &System) -> v1::SystemVersions {
     }
 }
 
-async fn said(tell: &Answer, step: &str, percent: u64) {
-    let percent = u32::try_from(percent).unwrap_or(100);
-    let answer = v1::PrepareUpgradeResponse {
+fn answer(step: &str, percent: u32) -> v1::PrepareUpgradeResponse {
+    v1::PrepareUpgradeResponse {
         refused: Vec::new(),
         step: step.to_owned(),
         percent,
-    };
-    // It goes on, whether anybody listens or not.
-    let _ = tell.send(Ok(answer)).await;
-}
-
-/// Keeps each part once it is what the manifest says, and then that all is there.
-async fn receive(
-    folder: &Path,
-    manifest: &Manifest,
-    mut parts: impl Stream<Item = Result<v1::PrepareUpgradeRequest, Status>> + Unpin,
-    tell: &Answer,
-) -> Result<(), Status> {
-    let failed = |e: std::io::Error| Status::internal(format!("cannot keep the release: {e}"));
-    // What an earlier one has left takes the room of this one.
-    let _ = std::fs::remove_dir_all(folder);
-    durable::make_directories(folder).map_err(failed)?;
-    let (all, mut done, mut told) = (manifest.bytes().max(1), 0, 0);
-    let mut rest = Vec::new();
-    for part in &manifest.parts {
-        let path = folder.join(&part.name);
-        let mut file = File::create(&path).await.map_err(failed)?;
-        let (mut digest, mut left) = (Sha256::new(), part.bytes);
-        while left > 0 {
-            if rest.is_empty() {
-                rest = next(&mut parts).await?;
-            }
-            let taken = usize::try_from(left).unwrap_or(usize::MAX).min(rest.len());
-            digest.update(&rest[..taken]);
-            file.write_all(&rest[..taken]).await.map_err(failed)?;
-            rest.drain(..taken);
-            left -= taken as u64;
-            done += taken as u64;
-            let percent = done * RECEIVED / all;
-            if percent > told {
-                told = percent;
-                said(tell, "receiving", percent).await;
-            }
-        }
-        whole(part, &HEXLOWER.encode(&digest.finalize()))?;
-        file.sync_all().await.map_err(failed)?;
-    }
-    let received = serde_json::to_vec(manifest).map_err(|e| Status::internal(e.to_string()))?;
-    durable::replace(&folder.join(release::RECEIVED), &received, 0o600).map_err(failed)
-}
-
-async fn next(
-    parts: &mut (impl Stream<Item = Result<v1::PrepareUpgradeRequest, Status>> + Unpin),
-) -> Result<Vec<u8>, Status> {
-    let next = timeout(SILENCE, parts.next()).await.map_err(|_| {
-        Status::deadline_exceeded(format!(
-            "nothing of the release came for {} s",
-            SILENCE.as_secs()
-        ))
-    })?;
-    match next.transpose()?.and_then(|next| next.part) {
-        Some(Sent::Blob(blob)) if !blob.is_empty() => Ok(blob),
-        _ => Err(Status::invalid_argument(
-            "the release ended too early: is its file whole?",
-        )),
-    }
-}
-
-fn whole(part: &Part, found: &str) -> Result<(), Status> {
-    match found == part.sha256 {
-        true => Ok(()),
-        false => Err(Status::invalid_argument(format!(
-            "{} is not what the release was signed with: is its file damaged?",
-            part.name
-        ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::stream;
-    use serde_json::json;
-
-    use super::*;
-
-    fn manifest(parts: &[(&str, &[u8])]) -> Manifest {
-        let part = |(name, content): &(&str, &[u8])| {
-            let sha256 = HEXLOWER.encode(&Sha256::digest(content));
-            json!({ "name": name, "bytes": content.len(), "sha256": sha256, "to": { "file": format!("EFI/{name}") } })
-        };
-        serde_json::from_value(json!({
-            "format": 1, "product": "machined", "architecture": "x86-64", "version": "1.2.0", "kubernetes": "v1.37.3", "etcd": "v3.7.4",
-            "parts": parts.iter().map(part).collect::<Vec<_>>(), "start": { "image": "EFI/b", "arguments": "" },
-        }))
-        .unwrap()
-    }
-
-    #[tokio::test]
-    async fn only_what_was_signed_is_kept_however_it_is_cut() {
-        let scratch = machine_node::testing::Scratch::new();
-        let folder = scratch.path().join("release");
-        let (one, two) = (vec![1; 1000], vec![2; 37]);
-        let manifest = manifest(&[("a", &one), ("b", &two)]);
-        let all = [&one[..], &two].concat();
-        let (tell, mut answers) = mpsc::channel(1000);
-        let sent = |bytes: &[u8], step: usize| {
-            let message = |blob: &[u8]| {
-                Ok(v1::PrepareUpgradeRequest {
-                    part: Some(Sent::Blob(blob.to_vec())),
-                })
-            };
-            stream::iter(bytes.chunks(step).map(message).collect::<Vec<_>>())
-        };
-        for step in [1, 999, 1001, 5000] {
-            receive(&folder, &manifest, sent(&all, step), &tell)
-                .await
-                .unwrap();
-            assert_eq!(std::fs::read(folder.join("b")).unwrap(), two);
-            assert!(folder.join(release::RECEIVED).exists());
-        }
-        let mut turned = all.clone();
-        turned[1010] ^= 1;
-        for (bytes, why) in [(&turned[..], "b is not what"), (&all[..1020], "too early")] {
-            let told = receive(&folder, &manifest, sent(bytes, 100), &tell)
-                .await
-                .unwrap_err();
-            assert!(told.message().contains(why), "{told}");
-            assert!(!folder.join(release::RECEIVED).exists());
-        }
-        answers.close();
-        let mut last = 0;
-        while let Some(answer) = answers.recv().await {
-            last = answer.unwrap().percent.max(last);
-        }
-        assert_eq!(u64::from(last), RECEIVED);
     }
 }

@@ -1,10 +1,9 @@
 //! Another version of the system.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
-use data_encoding::{BASE64, HEXLOWER};
+use data_encoding::BASE64;
 use machine_node::release::System;
 use machined_proto::v1::prepare_upgrade_request::Part;
-use sha2::{Digest, Sha256};
 
 use super::*;
 
@@ -14,24 +13,7 @@ const IMAGE: &[u8] = b"a kernel image";
 /// The head of a release that is signed by the key of the roots.
 fn wish(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
     let pem = public(key);
-    let part = |name: &str, content: &[u8], to: serde_json::Value| {
-        let sha256 = HEXLOWER.encode(&Sha256::digest(content));
-        serde_json::json!({ "name": name, "bytes": content.len(), "sha256": sha256, "to": to })
-    };
-    let id = "8484680c-9521-48c6-9c11-b0720656f69e";
-    let has = &cluster().config;
-    let kubernetes = machine_config::read(has.as_bytes()).unwrap().config;
-    let manifest = serde_json::json!({
-        "format": 1, "product": "machined", "architecture": "x86-64", "version": version,
-        "kubernetes": kubernetes.kubernetes_version().to_string(),
-        "etcd": format!("v{}.1", machine_plan::render::embedded_etcd()),
-        "parts": [
-            part("usr", USR, serde_json::json!({ "partition": { "type": id, "name": "usr", "id": id } })),
-            part("kernel.efi", IMAGE, serde_json::json!({ "file": "EFI/machined/1.efi" })),
-        ],
-        "start": { "image": "EFI/machined/1.efi", "arguments": "quiet" },
-    });
-    let manifest = manifest.to_string().into_bytes();
+    let manifest = machine_node::testing::manifest(version, USR, IMAGE);
     v1::UpgradeWish {
         manifest_signatures: key.sign(&manifest).as_ref().to_vec(),
         manifest,

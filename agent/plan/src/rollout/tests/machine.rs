@@ -118,7 +118,7 @@ impl Simulated {
             _ if self.sick == Some(Sickness::Config) => {
                 Answer::Refused("version 1.2.0 does not take this machine's config".to_owned())
             }
-            Life::Up { .. } if self.report.running == old() => {
+            Life::Up { .. } if self.report.running != new() => {
                 self.report.other = Some(new());
                 Answer::Prepared(generation)
             }

@@ -337,7 +337,7 @@ impl World {
             let before =
                 role == Role::Worker || (role, other.role) == (Role::ControlPlane, Role::Etcd);
             assert!(
-                !before || other.report.running == new(),
+                !before || other.report.running >= new(),
                 "{name} begins before {}",
                 other.name
             );

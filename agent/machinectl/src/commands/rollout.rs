@@ -1,0 +1,289 @@
+//! `rollout …`: one control plane is told, and the cluster does the rest.
+
+pub(crate) mod shown;
+
+use std::time::Duration;
+
+use machine_config::Role;
+use machined_proto::v1::prepare_upgrade_request::Part as Sent;
+use machined_proto::v1::start_rollout_request::Part;
+use machined_proto::v1::{
+    AbortRolloutRequest, GetRolloutRequest, PauseRolloutRequest, ResumeRolloutRequest, Rollout,
+    RolloutOptions, RolloutOrder, StartRolloutRequest, StartRolloutResponse, UpgradeWish,
+    VersionRequest,
+};
+use tokio_stream::StreamExt;
+
+use super::upgrade::file::Release;
+use crate::args::{Common, Follow, Format, RolloutCommand, StartRolloutArgs};
+use crate::client::Link;
+use crate::failure::{Failure, Kind};
+use crate::session::Session;
+use crate::target::Target;
+use crate::wait::Progress;
+use crate::{files, output, time};
+
+const POLL: Duration = Duration::from_secs(2);
+
+/// Starts, shows and steers a cluster's rollout.
+pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), Failure> {
+    let mut cluster = Cluster::new(common)?;
+    let (rollout, follow, format) = match command {
+        RolloutCommand::Start(args) => {
+            let rollout = start(&mut cluster, &args).await?;
+            if args.dry_run {
+                return files::print(&shown::planned(&rollout));
+            }
+            (rollout, args.follow, Format::Table)
+        }
+        RolloutCommand::Status { output, follow } => match cluster.last().await {
+            // Its control planes may be restarting.
+            Err(failure) if follow.wait && failure.kind == Kind::Unreachable => {
+                (Rollout::default(), follow, output.format)
+            }
+            last => (last?, follow, output.format),
+        },
+        RolloutCommand::Resume { retry, follow } => {
+            let resume = async |link: &Link| {
+                link.call(
+                    "rollout resume",
+                    link.rollouts()
+                        .resume_rollout(ResumeRolloutRequest { retry }),
+                )
+                .await
+            };
+            (cluster.ask(resume).await?, follow, Format::Table)
+        }
+        RolloutCommand::Pause => {
+            let pause = async |link: &Link| {
+                link.call(
+                    "rollout pause",
+                    link.rollouts().pause_rollout(PauseRolloutRequest {}),
+                )
+                .await
+            };
+            return files::print(&shown::whole(&cluster.ask(pause).await?));
+        }
+        RolloutCommand::Abort => {
+            let abort = async |link: &Link| {
+                link.call(
+                    "rollout abort",
+                    link.rollouts().abort_rollout(AbortRolloutRequest {}),
+                )
+                .await
+            };
+            return files::print(&shown::whole(&cluster.ask(abort).await?));
+        }
+    };
+    let rollout = if follow.wait {
+        cluster.follow(rollout, follow).await?
+    } else {
+        rollout
+    };
+    output::show(format, &shown::shape(&rollout), || shown::whole(&rollout))?;
+    match follow.wait && rollout.state != "done" {
+        true => Err(Failure::failed(format!(
+            "the rollout of {} is {}: {}",
+            rollout.version, rollout.state, rollout.message
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// The machines meant, of which any control plane will do.
+struct Cluster {
+    session: Session,
+    /// Who has answered last comes first; other roles are dropped.
+    targets: Vec<Target>,
+}
+
+impl Cluster {
+    fn new(common: &Common) -> Result<Self, Failure> {
+        let session = Session::open(common)?;
+        Ok(Self {
+            targets: session.targets()?,
+            session,
+        })
+    }
+
+    /// Of the first control plane that is there, and has an API server.
+    async fn ask<T>(
+        &mut self,
+        call: impl AsyncFn(&Link) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut first = None;
+        for _ in 0..self.targets.len() {
+            let asked = async {
+                let link = self.session.connect(&self.targets[0]).await?;
+                let role = link
+                    .call("version", link.machine().version(VersionRequest {}))
+                    .await?
+                    .role;
+                match role == Role::ControlPlane.as_str() {
+                    true => call(&link).await.map(Some),
+                    false => Ok(None),
+                }
+            };
+            match asked.await {
+                Ok(Some(answer)) => return Ok(answer),
+                Ok(None) => drop(self.targets.remove(0)),
+                Err(failure) if failure.kind == Kind::Unreachable => {
+                    first.get_or_insert(failure);
+                    self.targets.rotate_left(1);
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Err(first.unwrap_or_else(|| {
+            Failure::usage("none of these machines is a control plane")
+                .next("name one with -n: a rollout is for its whole cluster")
+        }))
+    }
+
+    async fn last(&mut self) -> Result<Rollout, Failure> {
+        self.ask(async |link| {
+            link.call("rollout", link.rollouts().get_rollout(GetRolloutRequest {}))
+                .await
+        })
+        .await
+    }
+
+    /// Until it is over or needs a person.
+    async fn follow(&mut self, mut rollout: Rollout, follow: Follow) -> Result<Rollout, Failure> {
+        let mut progress = Progress::new("rollout");
+        // What was so before is in the table at the end.
+        for one in rollout
+            .machines
+            .iter()
+            .filter(|one| !matches!(one.state.as_str(), "upgrading" | "proving"))
+        {
+            progress.knows(&one.name, &shown::said(&one.state, &one.message));
+        }
+        let followed = async {
+            while !matches!(
+                rollout.state.as_str(),
+                "done" | "aborted" | "stopped" | "paused" | "waiting"
+            ) {
+                tokio::time::sleep(POLL).await;
+                match self.last().await {
+                    Ok(now) => rollout = now,
+                    Err(failure) if failure.kind == Kind::Unreachable => {
+                        progress.tell("state", "no control plane answers");
+                        continue;
+                    }
+                    Err(failure) => return Err(failure),
+                }
+                for one in &rollout.machines {
+                    progress.tell(&one.name, &shown::said(&one.state, &one.message));
+                }
+                progress.tell("leader", &rollout.leader);
+                progress.tell(
+                    "state",
+                    &shown::said(
+                        &rollout.state,
+                        if rollout.state == "running" {
+                            ""
+                        } else {
+                            &rollout.message
+                        },
+                    ),
+                );
+            }
+            Ok(rollout)
+        };
+        tokio::time::timeout(follow.timeout, followed)
+            .await
+            .unwrap_or_else(|_| {
+                let message = format!(
+                    "the rollout has not ended within {}",
+                    time::span(follow.timeout)
+                );
+                Err(Failure::unreachable(message).next("it goes on: machinectl rollout status"))
+            })
+    }
+}
+
+fn order(args: &StartRolloutArgs, release: &Release) -> RolloutOrder {
+    // Less than a second would be none, which is the machine's own choice.
+    let seconds =
+        |time: Duration| u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
+    RolloutOrder {
+        release: Some(UpgradeWish {
+            dry_run: args.dry_run,
+            ..release.wish.clone()
+        }),
+        options: Some(RolloutOptions {
+            max_unavailable: args.max_unavailable.to_string(),
+            canary_seconds: args.canary.map_or(0, seconds),
+            pause_seconds: args.pause.map_or(0, seconds),
+            drain_seconds: seconds(args.drain_timeout),
+            budget_seconds: seconds(args.budget_timeout),
+            machine_timeout_seconds: seconds(args.machine_timeout),
+            hours: args.hours.iter().map(ToString::to_string).collect(),
+            wait_for: args.wait_for.iter().map(ToString::to_string).collect(),
+            downgrade: args.downgrade,
+        }),
+        except: args.except.clone(),
+        retry: args.retry,
+    }
+}
+
+async fn start(cluster: &mut Cluster, args: &StartRolloutArgs) -> Result<Rollout, Failure> {
+    let release = Release::open(&args.release, args.digest.as_deref())?;
+    let last = cluster
+        .ask(async |link| give(link, order(args, &release), &release).await)
+        .await?;
+    let Some(rollout) = last.rollout else {
+        let message = format!(
+            "nothing was done, for version {} cannot be rolled out:\n  {}",
+            release.version,
+            last.refused.join("\n  ")
+        );
+        return Err(Failure::refused(crate::name::told(message))
+            .next("do what is said there first; --except leaves workers out"));
+    };
+    if last.was_open {
+        crate::tell!(
+            "this release is being rolled out already, as it was ordered then; for other options: machinectl rollout abort, and start it anew"
+        );
+    } else if !args.dry_run {
+        crate::tell!(
+            "the cluster has the release, and goes on by itself: machinectl rollout status"
+        );
+    }
+    Ok(rollout)
+}
+
+/// The last answer.
+async fn give(
+    link: &Link,
+    order: RolloutOrder,
+    release: &Release,
+) -> Result<StartRolloutResponse, Failure> {
+    let (verb, mut progress) = ("rollout start", Progress::new(link.target().label()));
+    let parts = release.stream()?.map(move |sent| StartRolloutRequest {
+        part: sent.part.map(|part| match part {
+            Sent::Wish(_) => Part::Order(order.clone()),
+            Sent::Blob(blob) => Part::Blob(blob),
+        }),
+    });
+    let mut answers = link
+        .call(verb, link.rollouts().start_rollout(parts))
+        .await?;
+    while let Some(answer) = answers
+        .message()
+        .await
+        .map_err(|status| link.told(verb, &status))?
+    {
+        match answer.percent / 20 * 20 {
+            _ if answer.rollout.is_some() || !answer.refused.is_empty() => return Ok(answer),
+            0 => progress.tell("release", &answer.step),
+            percent => progress.tell("release", &format!("{}, {percent} %", answer.step)),
+        }
+    }
+    Err(Failure::failed(format!(
+        "{}: {verb}: the machine said no more",
+        link.target()
+    ))
+    .next("the same command again"))
+}

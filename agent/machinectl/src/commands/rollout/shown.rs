@@ -1,0 +1,113 @@
+//! A rollout, for people and for programs.
+
+use machined_proto::v1::Rollout;
+use serde_json::{Value, json};
+
+use crate::output::table;
+use crate::{name, time};
+
+/// A state with its reason.
+pub(super) fn said(state: &str, why: &str) -> String {
+    match why {
+        "" => state.to_owned(),
+        why => format!("{state}: {why}"),
+    }
+}
+
+/// How far it is, who is next and what holds it.
+pub(crate) fn line(rollout: &Rollout) -> String {
+    let next = match rollout.next.as_str() {
+        "" => String::new(),
+        next => format!(", {next} is next"),
+    };
+    format!(
+        "rollout of {}: {} of {} done{next}; {}",
+        rollout.version,
+        rollout.done,
+        rollout.total,
+        said(&rollout.state, &rollout.message)
+    )
+}
+
+/// What an order would do.
+pub(super) fn planned(rollout: &Rollout) -> String {
+    format!(
+        "{}\nnothing speaks against version {}, and nothing was done\n",
+        machines(rollout),
+        rollout.version
+    )
+}
+
+/// With its machines. What matters most is last: there may be hundreds.
+pub(super) fn whole(rollout: &Rollout) -> String {
+    let mut text = format!(
+        "{}\nordered by {} at {}",
+        machines(rollout),
+        rollout.by,
+        time::shown(rollout.ordered_ms)
+    );
+    if !matches!(rollout.state.as_str(), "done" | "aborted") {
+        text += &format!(
+            "; {} leads it, and last looked at {}",
+            rollout.leader,
+            time::shown(rollout.looked_ms)
+        );
+    }
+    text += &format!("\n{}\n", line(rollout));
+    if !rollout.next_step.is_empty() {
+        text += &format!("  next: {}\n", rollout.next_step);
+    }
+    name::told(text)
+}
+
+fn machines(rollout: &Rollout) -> String {
+    let rows = rollout.machines.iter().map(|one| {
+        [&one.name, &one.role, &one.version, &one.state, &one.message]
+            .map(String::clone)
+            .to_vec()
+    });
+    let mut text = table(&["NODE", "ROLE", "VERSION", "STATE", "NOTE"], rows);
+    if !rollout.others.is_empty() {
+        text += &format!(
+            "\nwithout an agent, and left alone: {}\n",
+            rollout.others.join(", ")
+        );
+    }
+    text
+}
+
+/// Without its machines, as a machine's status has it.
+pub(crate) fn summary(rollout: &Rollout) -> Value {
+    json!({
+        "version": rollout.version,
+        "state": rollout.state,
+        "message": rollout.message,
+        "nextStep": rollout.next_step,
+        "done": rollout.done,
+        "total": rollout.total,
+        "next": rollout.next,
+        "by": rollout.by,
+        "since": time::shown(rollout.ordered_ms),
+        "leader": rollout.leader,
+        "lookedAt": time::shown(rollout.looked_ms),
+        "options": rollout.options.as_ref().map(|options| json!({
+            "maxUnavailable": options.max_unavailable,
+            "canarySeconds": options.canary_seconds,
+            "pauseSeconds": options.pause_seconds,
+            "drainSeconds": options.drain_seconds,
+            "budgetSeconds": options.budget_seconds,
+            "machineTimeoutSeconds": options.machine_timeout_seconds,
+            "hours": options.hours,
+            "waitFor": options.wait_for,
+            "downgrade": options.downgrade,
+        })),
+    })
+}
+
+pub(super) fn shape(rollout: &Rollout) -> Value {
+    let machines = rollout.machines.iter().map(|one| json!({ "name": one.name, "role": one.role, "version": one.version, "state": one.state, "message": one.message }));
+    let mut value = summary(rollout);
+    value["machines"] = machines.collect();
+    value["others"] = json!(rollout.others);
+    value
+}

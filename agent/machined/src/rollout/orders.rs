@@ -1,0 +1,197 @@
+//! What people order: a rollout, and that it pauses, goes on or ends. Errors are what they are told.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt, stream};
+use machine_node::kube::KubeClient;
+use machine_node::ledger::Entry;
+use machine_node::rollout::record::{self, RecordError, Stored};
+use machine_node::rollout::{Machines, cluster};
+use machine_plan::release::Manifest;
+use machine_plan::rollout::{Order, Rollout, Steer};
+use machined_proto::v1::UpgradeWish;
+use tonic::Status;
+
+use super::Rollouts;
+
+/// Machines that are asked at once.
+const AT_ONCE: usize = 32;
+
+/// How often an order is written anew because a leader was first.
+const WRITES: usize = 10;
+
+/// How long another release may take to come in.
+const RECEIVING: Duration = Duration::from_secs(60);
+
+/// What became of an order to start one.
+pub enum Started {
+    /// Nothing was done, for these reasons.
+    Refused(Vec<String>),
+    /// It has begun, or would.
+    New(Rollout),
+    /// This release's was open already.
+    Open(Rollout),
+}
+
+fn status(error: RecordError) -> Status {
+    match error {
+        RecordError::Changed => Status::aborted(
+            "another rollout was ordered meanwhile: machinectl rollout status shows it",
+        ),
+        RecordError::Unreadable(_) => Status::failed_precondition(error.to_string()),
+        RecordError::Api(_) => Status::unavailable(error.to_string()),
+    }
+}
+
+impl Rollouts {
+    fn control_plane(&self) -> Result<(Arc<Entry>, KubeClient), Status> {
+        let entry = self
+            .ledger
+            .current()
+            .filter(|entry| entry.bundle.config.role().is_control_plane());
+        let entry = entry.ok_or_else(|| {
+            Status::failed_precondition("only control planes know of rollouts: ask one")
+        })?;
+        let client = self.client(&entry).map_err(Status::unavailable)?;
+        Ok((entry, client))
+    }
+
+    async fn stored(client: &KubeClient) -> Result<Stored, Status> {
+        let stored = record::read(client).await.map_err(status)?;
+        stored.ok_or_else(|| {
+            Status::not_found("this cluster has had none: machinectl rollout start begins one")
+        })
+    }
+
+    /// The cluster's last one.
+    pub async fn last(&self) -> Result<Rollout, Status> {
+        Ok(Self::stored(&self.control_plane()?.1).await?.rollout)
+    }
+
+    /// As it is afterwards.
+    pub async fn steer(&self, steer: Steer, by: &str) -> Result<Rollout, Status> {
+        let (_, client) = self.control_plane()?;
+        for _ in 0..WRITES {
+            let Stored { rollout, revision } = Self::stored(&client).await?;
+            let rollout = rollout
+                .steered(steer, by)
+                .map_err(Status::failed_precondition)?;
+            match record::write(&client, &rollout, Some(&revision)).await {
+                Err(RecordError::Changed) => {}
+                written => return written.map(|()| self.changed(rollout)).map_err(status),
+            }
+        }
+        Err(Status::unavailable(
+            "the rollout changes all the time: ask again",
+        ))
+    }
+
+    fn changed(&self, rollout: Rollout) -> Rollout {
+        self.board.set_rollout(Some(rollout.clone()));
+        self.wake.wake();
+        rollout
+    }
+
+    /// Asks every machine about the release, keeps it, and writes the record. `tell` hears steps, and how much of it has come.
+    pub async fn start(
+        &self,
+        (order, manifest, head): (Order, &Manifest, &UpgradeWish),
+        blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+        tell: impl Fn(&str, u32),
+    ) -> Result<Started, Status> {
+        let (entry, client) = self.control_plane()?;
+        let mut before = record::read(&client).await.map_err(status)?;
+        let same = |one: &&Rollout| one.digest == order.digest && !one.phase.is_over();
+        let open = before
+            .as_ref()
+            .map(|stored| &stored.rollout)
+            .filter(same)
+            .cloned();
+        let own = entry.bundle.config.hostname().as_str();
+        let mut refused = Vec::new();
+        let started = match open {
+            Some(open) if head.dry_run || self.kept.open(&open.digest).is_some() => {
+                return Ok(Started::Open(open));
+            }
+            Some(open) => Ok(Started::Open(open)),
+            None => {
+                tell("asking the machines", 0);
+                let machines = Machines::new(&entry).map_err(Status::failed_precondition)?;
+                let listing = cluster::list(&client, machines.of_etcd(&[]).await)
+                    .await
+                    .map_err(Status::unavailable)?;
+                let asked = listing.machines.iter().map(async |one| {
+                    (
+                        one.name.clone(),
+                        machines
+                            .judge((&one.name, one.role, one.address), head, order.version)
+                            .await,
+                    )
+                });
+                let asked = stream::iter(asked.collect::<Vec<_>>())
+                    .buffer_unordered(AT_ONCE)
+                    .collect()
+                    .await;
+                for gate in &order.options.gates {
+                    refused.extend(cluster::closed(&client, gate).await.err());
+                }
+                let before = before.as_ref().map(|stored| &stored.rollout);
+                Rollout::begin(order, own, before, (&listing, &asked)).map(Started::New)
+            }
+        };
+        let changing = tokio::time::timeout(RECEIVING, self.kept.wait()).await;
+        let changing = changing.map_err(|_| {
+            Status::unavailable("a release is being received here: ask again when it is done")
+        })?;
+        refused.extend(
+            changing
+                .no_room(manifest)
+                .map(|why| format!("{own}: to keep the release for the others {why}")),
+        );
+        let started = match started {
+            Ok(started) if refused.is_empty() => started,
+            Ok(_) => return Ok(Started::Refused(refused)),
+            Err(more) => return Ok(Started::Refused([more, refused].concat())),
+        };
+        if head.dry_run {
+            return Ok(started);
+        }
+        changing
+            .receive(head, blobs, |percent| tell("receiving", percent))
+            .await?;
+        self.wake.wake();
+        let Started::New(rollout) = started else {
+            return Ok(started);
+        };
+
+        // One that only waits for machines that are off is written by its leader all the while.
+        let ordered =
+            |stored: &Option<Stored>| stored.as_ref().map(|stored| stored.rollout.ordered_ms);
+        for _ in 0..WRITES {
+            match record::write(
+                &client,
+                &rollout,
+                before.as_ref().map(|stored| stored.revision.as_str()),
+            )
+            .await
+            {
+                Err(RecordError::Changed) => {}
+                written => {
+                    return written
+                        .map(|()| Started::New(self.changed(rollout)))
+                        .map_err(status);
+                }
+            }
+            let now = record::read(&client).await.map_err(status)?;
+            if let Some(why) = now.as_ref().and_then(|now| now.rollout.stands()) {
+                return Ok(Started::Refused(vec![why]));
+            }
+            if ordered(&now) != ordered(&before) {
+                break;
+            }
+            before = now;
+        }
+        Err(status(RecordError::Changed))
+    }
+}

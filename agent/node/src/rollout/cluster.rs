@@ -1,0 +1,116 @@
+//! What a rollout asks of the cluster: who belongs to it, and what the objects of its gates say.
+
+use std::net::IpAddr;
+
+use machine_config::Role;
+use machine_plan::rollout::{Gate, Listed, Listing};
+use serde_json::Value;
+
+use crate::kube::{ALL_NODES, KubeClient, List, NodeObject, collection, escaped};
+
+/// How `PRETTY_NAME` of the image's os-release begins, which kubelet reports.
+const OURS: &str = "machined";
+
+/// Objects that are asked for at once.
+const PAGE: usize = 100;
+
+/// All nodes, and these machines of role `etcd` by name and address.
+pub async fn list(client: &KubeClient, etcd: Vec<(String, IpAddr)>) -> Result<Listing, String> {
+    let nodes = client.get::<List<NodeObject>>(ALL_NODES).await;
+    let nodes = nodes
+        .map_err(|e| format!("cannot list the nodes: {e}"))?
+        .items();
+    let (ours, others): (Vec<_>, Vec<_>) = nodes
+        .into_iter()
+        .partition(|node| node.status.node_info.os_image.starts_with(OURS));
+    let ours = ours.iter().map(NodeObject::peer).map(|node| Listed {
+        role: if node.control_plane {
+            Role::ControlPlane
+        } else {
+            Role::Worker
+        },
+        address: node.addresses.first().copied(),
+        name: node.name,
+    });
+    let etcd = etcd.into_iter().map(|(name, address)| Listed {
+        name,
+        role: Role::Etcd,
+        address: Some(address),
+    });
+    let others = others.iter().map(
+        |node| match node.status.node_info.kubelet_version.as_str() {
+            "" => node.metadata.name.clone(),
+            version => format!("{} ({version})", node.metadata.name),
+        },
+    );
+    Ok(Listing {
+        machines: etcd.chain(ours).collect(),
+        others: others.collect(),
+    })
+}
+
+/// Why a gate is closed. The error: it cannot be told, for there is no such object or no answer.
+pub async fn closed(client: &KubeClient, gate: &Gate) -> Result<Option<String>, String> {
+    let fail = |why: String| format!("--wait-for '{gate}': {why}");
+    let path = collection(
+        client,
+        (&gate.resource, gate.group.as_deref()),
+        gate.namespace.as_deref(),
+    )
+    .await;
+    let path = path.map_err(|e| fail(e.to_string()))?;
+    let mut path = path.ok_or_else(|| {
+        fail("the cluster has no such resource: kubectl api-resources lists them".to_owned())
+    })?;
+    path += &format!("?limit={PAGE}");
+    if let Some(name) = &gate.name {
+        path += &format!(
+            "&fieldSelector={}",
+            escaped(&format!("metadata.name={name}"))
+        );
+    }
+    if let Some(selector) = &gate.selector {
+        path += &format!("&labelSelector={}", escaped(selector));
+    }
+    let (mut all, mut failing, mut first, mut more) = (0, 0, None, String::new());
+    loop {
+        let page = client
+            .get::<Value>(&format!("{path}&continue={}", escaped(&more)))
+            .await;
+        let page = page.map_err(|e| fail(e.to_string()))?;
+        for object in page["items"].as_array().into_iter().flatten() {
+            let why = gate.fails(object);
+            (all, failing) = (all + 1, failing + usize::from(why.is_some()));
+            first = first.or(why);
+        }
+        match page["metadata"]["continue"].as_str() {
+            None | Some("") => break,
+            Some(token) => token.clone_into(&mut more),
+        }
+    }
+    match first {
+        _ if all == 0 => Err(fail("there is no such object".to_owned())),
+        Some(first) if failing > 1 => Ok(Some(format!(
+            "{first}, and {} more of {all} do not pass",
+            failing - 1
+        ))),
+        first => Ok(first),
+    }
+}
+
+/// Why the first of them that is not open is not.
+pub async fn gates(client: &KubeClient, gates: &[Gate]) -> Result<(), String> {
+    for gate in gates {
+        closed(client, gate).await?.map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_image_is_known_by_its_name() {
+        let os_release = include_str!("../../../../image/tree/usr/lib/os-release");
+        assert!(os_release.contains(&format!("\nPRETTY_NAME=\"{}", super::OURS)));
+    }
+}

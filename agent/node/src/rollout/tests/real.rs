@@ -1,0 +1,181 @@
+//! See `just adapters`.
+
+use std::collections::BTreeMap;
+
+use machine_config::Role;
+use machine_plan::rollout::{Options, Order, Rollout, Steer};
+use serde_json::json;
+
+use super::super::cluster;
+use super::super::record::{self, RecordError};
+use crate::kube::{KubeClient, NODES, Patch};
+use crate::testing::control_plane::ControlPlane;
+use crate::testing::until;
+
+#[tokio::test]
+async fn a_rollout_is_kept_by_the_api_server_and_asks_it_about_nodes_and_gates() {
+    let control_plane = ControlPlane::start().await;
+    let client = control_plane.kube.client(&control_plane.access).unwrap();
+    let rollout = listed(&client).await;
+    changes_only_as_it_was_read(&client, rollout).await;
+    gates_read_any_resource(&client).await;
+}
+
+async fn listed(client: &KubeClient) -> Rollout {
+    for (name, label, system) in [
+        ("cp1", "control-plane", "machined OS"),
+        ("w1", "worker", "machined OS"),
+        ("old", "worker", "Debian"),
+    ] {
+        let node = json!({
+            "apiVersion": "v1", "kind": "Node",
+            "metadata": { "name": name, "labels": { format!("node-role.kubernetes.io/{label}"): "" } },
+            "status": { "nodeInfo": { "osImage": system, "kubeletVersion": "v1.36.1" }, "addresses": [{ "type": "InternalIP", "address": "192.0.2.1" }] },
+        });
+        client.post(NODES, &node).await.unwrap();
+    }
+    let list = async || {
+        cluster::list(client, vec![("e1".to_owned(), [192, 0, 2, 2].into())])
+            .await
+            .unwrap()
+    };
+    until("the API server's cache to have the nodes", async || {
+        !list().await.others.is_empty()
+    })
+    .await;
+    let order = Order {
+        version: "1.2.0".parse().unwrap(),
+        digest: String::new(),
+        by: "ann".to_owned(),
+        ordered_ms: 0,
+        options: Options::default(),
+        except: Vec::new(),
+        retry: false,
+    };
+    let rollout = Rollout::begin(order, "cp1", None, (&list().await, &BTreeMap::new())).unwrap();
+    let machines: Vec<_> = rollout
+        .machines
+        .iter()
+        .map(|one| (one.name.as_str(), one.role))
+        .collect();
+    assert_eq!(
+        machines,
+        [
+            ("e1", Role::Etcd),
+            ("cp1", Role::ControlPlane),
+            ("w1", Role::Worker)
+        ]
+    );
+    assert_eq!(rollout.others, ["old (v1.36.1)"]);
+    rollout
+}
+
+async fn changes_only_as_it_was_read(client: &KubeClient, rollout: Rollout) {
+    let changed = async |revision| {
+        matches!(
+            record::write(client, &rollout, revision).await,
+            Err(RecordError::Changed)
+        )
+    };
+    assert!(record::read(client).await.unwrap().is_none());
+    assert!(
+        changed(Some("1")).await,
+        "one that was deleted does not come back"
+    );
+    record::write(client, &rollout, None).await.unwrap();
+    assert!(changed(None).await);
+    let first = record::read(client).await.unwrap().unwrap();
+    let paused = first.rollout.steered(Steer::Pause, "ann").unwrap();
+    record::write(client, &paused, Some(&first.revision))
+        .await
+        .unwrap();
+    assert!(changed(Some(&first.revision)).await);
+    assert_eq!(record::read(client).await.unwrap().unwrap().rollout, paused);
+
+    let path = "/api/v1/namespaces/kube-system/configmaps/machined-rollout";
+    client
+        .patch(path, Patch::Merge, &json!({ "data": null }))
+        .await
+        .unwrap();
+    let told = record::read(client).await.unwrap_err().to_string();
+    assert!(
+        told.contains("damaged") && told.contains("kubectl -n kube-system delete"),
+        "{told}"
+    );
+}
+
+async fn gates_read_any_resource(client: &KubeClient) {
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": { "name": "volumes.storage.example" },
+        "spec": {
+            "group": "storage.example", "scope": "Namespaced", "names": { "plural": "volumes", "kind": "Volume", "shortNames": ["vol"] },
+            "versions": [{ "name": "v1beta2", "served": true, "storage": true,
+                "schema": { "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true } } }],
+        },
+    });
+    client
+        .post(
+            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+            &definition,
+        )
+        .await
+        .unwrap();
+    let closed = async |gate: &str| cluster::closed(client, &gate.parse().unwrap()).await;
+    let none = async || {
+        closed("vol .a=b")
+            .await
+            .is_err_and(|why| why.contains("no such object"))
+    };
+    until("the definition to be served", none).await;
+    // The last ones are on the second page.
+    for number in 100..203 {
+        let state = if number > 200 { "degraded" } else { "healthy" };
+        let volume = json!({
+            "apiVersion": "storage.example/v1beta2", "kind": "Volume",
+            "metadata": { "name": format!("pvc-{number}"), "labels": { "is": state } }, "status": { "robustness": state },
+        });
+        client
+            .post(
+                "/apis/storage.example/v1beta2/namespaces/default/volumes",
+                &volume,
+            )
+            .await
+            .unwrap();
+    }
+    let told = closed("volumes.storage.example .status.robustness=healthy")
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        told,
+        "volumes/pvc-201: .status.robustness is \"degraded\", and 1 more of 103 do not pass"
+    );
+    for open in [
+        "Volume/pvc-100",
+        "vol -n default -l is!=degraded",
+        "volumes.storage -l is=healthy",
+    ] {
+        assert_eq!(
+            closed(&format!("{open} .status.robustness=healthy")).await,
+            Ok(None),
+            "{open}"
+        );
+    }
+    assert_eq!(
+        closed("ns/default -n any .status.phase=Active").await,
+        Ok(None)
+    );
+    for (gate, why) in [
+        ("volumes -n kube-system", "no such object"),
+        ("volumes.apps", "no such resource"),
+        ("volums", "no such resource"),
+    ] {
+        assert!(
+            closed(&format!("{gate} .a=b"))
+                .await
+                .unwrap_err()
+                .contains(why),
+            "{gate}"
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! Releases for machines made of namespaces: signed files as real ones are, with parts that nothing starts.
+
+use std::path::Path;
+
+use anyhow::ensure;
+use serde_json::Value;
+
+use super::cluster::Cluster;
+use crate::command::run;
+use crate::put;
+
+/// Makes `$1.release` in the current folder, signed by `$2.key`.
+const RELEASE: &str = r#"
+set -eu
+mkdir "$1"
+head -c 3000000 /dev/urandom >"$1/usr"
+echo "$1" >"$1/kernel.efi"
+part() { printf '{"name":"%s","bytes":%s,"sha256":"%s","to":%s}' "$2" "$(stat -c %s "$1/$2")" "$(sha256sum <"$1/$2" | cut -d' ' -f1)" "$3"; }
+id=8484680c-9521-48c6-9c11-b0720656f69e
+cat >"$1/manifest.json" <<END
+{"format": 1, "product": "machined", "architecture": "x86-64", "version": "$1", "kubernetes": "$KUBERNETES_VERSION",
+ "etcd": "v$(etcd --version | sed -n 's/^etcd Version: //p')", "start": {"image": "EFI/a.efi", "arguments": ""},
+ "parts": [$(part "$1" usr "{\"partition\": {\"type\": \"$id\", \"name\": \"usr\", \"id\": \"$id\"}}"), $(part "$1" kernel.efi '{"file": "EFI/a.efi"}')]}
+END
+[ -e "$2.key" ] || openssl genpkey -algorithm ed25519 -out "$2.key"
+openssl pkeyutl -sign -rawin -inkey "$2.key" -in "$1/manifest.json" -out "$1/manifest.sig"
+tar -C "$1" --format=ustar -cf "$1.release" manifest.json manifest.sig usr kernel.efi
+"#;
+
+impl Cluster {
+    /// Has these machines run version 1.0.0, with room for another, and believe the key `owner`. Before they are turned on.
+    pub fn with_slots(&self, names: &[&str]) -> anyhow::Result<()> {
+        let key = self.shell("openssl genpkey -algorithm ed25519 -out owner.key && openssl pkey -in owner.key -pubout", &[])?;
+        self.say(
+            "machine",
+            &format!("  releaseKeys: [{}]\n", Value::from(key)),
+        )?;
+        for name in names {
+            std::fs::create_dir_all(self.home().join(name).join("disk/slots"))?;
+            put(&self.home().join(name).join("disk/slots/running"), "1.0.0")?;
+        }
+        Ok(())
+    }
+
+    /// Whether another version starts on a machine.
+    pub fn starts_others(&self, name: &str, starts: bool) -> anyhow::Result<()> {
+        let broken = self.home().join(name).join("disk/slots/broken");
+        if starts {
+            Ok(std::fs::remove_file(broken)?)
+        } else {
+            put(&broken, "")
+        }
+    }
+
+    /// The file of a release that is signed by the key of this name.
+    pub fn release(&self, version: &str, key: &str) -> anyhow::Result<String> {
+        self.shell(RELEASE, &[version, key])?;
+        Ok(format!("{}/{version}.release", self.home().display()))
+    }
+
+    /// Whether a control plane has a release for the others.
+    pub fn keeps_a_release(&self, name: &str) -> bool {
+        self.home()
+            .join(name)
+            .join("disk/lib/machined/rollout/manifest.json")
+            .exists()
+    }
+
+    /// Waits until `rollout status` says this, by whichever control plane; all that it says.
+    pub fn until_rollout(&mut self, words: &str, seconds: u64) -> anyhow::Result<String> {
+        let mut said = String::new();
+        self.until(
+            seconds,
+            &format!("the rollout to say {words:?}"),
+            |this, deadline| {
+                let ran = this.ask(&["rollout", "status", "--request-timeout", "3s"], deadline)?;
+                said = ran.stdout;
+                let last = said.lines().find(|line| line.starts_with("rollout of"));
+                ensure!(said.contains(words), "{}", last.unwrap_or(&ran.stderr));
+                Ok(())
+            },
+        )?;
+        eprintln!("{said}");
+        Ok(said)
+    }
+
+    fn shell(&self, script: &str, args: &[&str]) -> anyhow::Result<String> {
+        let (home, file) = (
+            self.home().display().to_string(),
+            self.home().join("script"),
+        );
+        put(&file, script)?;
+        let ran = run(
+            Path::new("env"),
+            &[&["-C", &home, "sh", "script"], args].concat(),
+            &[],
+            60,
+        )?;
+        ensure!(ran.code == 0, "{}", ran.stderr);
+        Ok(ran.stdout)
+    }
+}

@@ -1,0 +1,214 @@
+//! Three control planes and two workers go to another version by one order, under requests. The leader stays away, a gate and a budget hold
+//! it, the site loses its power, and a worker that was off gets the release from a control plane that the workstation never gave it to.
+//! Where etcd has machines of its own, those go first, and control planes one at a time without a lock.
+
+use anyhow::ensure;
+use qemu_tests::netns::{Cluster, Load};
+use qemu_tests::put;
+
+const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const SERVING: [&str; 3] = ["cp1", "cp2", "cp3"];
+const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
+
+/// A closed gate, and a pod on w1 that its budget holds there.
+const OBJECTS: &str = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: storage}
+data: {copies: missing}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: db-1, labels: {app: db}}
+spec: {nodeName: w1, terminationGracePeriodSeconds: 0, containers: [{name: main, image: none}]}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: db}
+spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
+";
+
+fn kubectl(cluster: &mut Cluster, words: &str) -> anyhow::Result<String> {
+    let mut said = String::new();
+    cluster.until(120, words, |this, deadline| {
+        let ran = this.kubectl(&words.split(' ').collect::<Vec<_>>(), deadline)?;
+        said = ran.stdout;
+        ensure!(ran.code == 0, "{}", ran.stderr);
+        Ok(())
+    })?;
+    Ok(said)
+}
+
+#[test]
+fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Result<()> {
+    let mut cluster = Cluster::with_workers("netns-long-rollout", DOUBLE, &SERVING, &["w1", "w2"])?;
+    cluster.with_slots(&ALL)?;
+    cluster.power_on(&ALL)?;
+    cluster.enrol(&ALL)?;
+    cluster.bootstrap("cp1", 180)?;
+    cluster.machinectl(&["status", "--wait", "--timeout", "10h"], 400)?;
+    let objects = cluster.home().join("objects.yaml");
+    put(&objects, OBJECTS)?;
+    kubectl(&mut cluster, &format!("apply -f {}", objects.display()))?;
+    kubectl(
+        &mut cluster,
+        r#"patch pod db-1 --subresource=status -p {"status":{"phase":"Running"}}"#,
+    )?;
+    kubectl(&mut cluster, "cordon cp2")?;
+    cluster.cut_power("w2")?;
+
+    let release = cluster.release("1.1.0", "owner")?;
+    let gate = "configmap/storage -n default .data.copies=whole";
+    let options = [
+        "--wait-for",
+        gate,
+        "--drain-timeout",
+        "5s",
+        "--budget-timeout",
+        "20s",
+        "--max-unavailable",
+        "2",
+    ];
+    cluster.machinectl(
+        &[&["rollout", "start", &release, "-n", "cp1"][..], &options].concat(),
+        120,
+    )?;
+    cluster.until_rollout(
+        "cp1 is next; held: configmap/storage: .data.copies is \"missing\"",
+        180,
+    )?;
+    let other = cluster.machinectl_ends(
+        &["rollout", "start", &cluster.release("1.2.0", "owner")?],
+        120,
+    )?;
+    ensure!(
+        other.code == 3 && other.stderr.contains("the rollout of 1.1.0 is held"),
+        "a second one began"
+    );
+    cluster.machinectl(&["rollout", "pause", "-n", "cp3"], 60)?;
+    kubectl(
+        &mut cluster,
+        r#"patch configmap storage -p {"data":{"copies":"whole"}}"#,
+    )?;
+    cluster.until(120, "all control planes to have the release", |this, _| {
+        ensure!(
+            SERVING.iter().all(|name| this.keeps_a_release(name)),
+            "one lacks it"
+        );
+        Ok(())
+    })?;
+    cluster.until_rollout("0 of 5 done, cp1 is next; paused: by admin", 10)?;
+
+    control_planes_go_under_requests(&mut cluster)?;
+    a_budget_stops_it_and_the_site_loses_its_power(&mut cluster)?;
+
+    cluster.power_on(&["w2"])?;
+    cluster.until_rollout("w2 is next; running: cp1: it does not answer", 180)?;
+    cluster.until_rollout("prepared", 180)?;
+    cluster.power_on(&["cp1"])?;
+    cluster.rebooted("w2", 300)?;
+    cluster.until_rollout("5 of 5 done; done", 180)?;
+    let cordoned = kubectl(
+        &mut cluster,
+        "get nodes -o name --field-selector spec.unschedulable=true",
+    )?;
+    ensure!(cordoned.trim() == "node/cp2", "cordoned are {cordoned}");
+    cluster.until(120, "the release to give its room back", |this, _| {
+        ensure!(
+            !SERVING.iter().any(|name| this.keeps_a_release(name)),
+            "one has it"
+        );
+        Ok(())
+    })?;
+    cluster.done();
+    Ok(())
+}
+
+fn control_planes_go_under_requests(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let load = Load::begin(cluster, 1800);
+    cluster.machinectl(&["rollout", "resume", "-n", "cp2"], 60)?;
+    cluster.ended("cp1", 180)?;
+    let said = cluster.until_rollout("running: cp1: it does not answer", 180)?;
+    ensure!(!said.contains("cp1 leads it"), "{said}");
+    cluster.power_on(&["cp1"])?;
+    cluster.rebooted("cp2", 300)?;
+    cluster.rebooted("cp3", 300)?;
+    cluster.until_rollout("3 of 5 done", 300)?;
+    none_was_lost(load)
+}
+
+fn a_budget_stops_it_and_the_site_loses_its_power(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let said = cluster.until_rollout("stopped: w1: its upgrade was called off", 180)?;
+    ensure!(
+        said.contains("default/db-1") && said.contains("budget db"),
+        "{said}"
+    );
+    kubectl(cluster, "delete pdb db")?;
+    cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
+    cluster.ended("w1", 180)?;
+    for name in SERVING {
+        cluster.cut_power(name)?;
+    }
+    cluster.power_on(&["cp2", "cp3", "w1"])?;
+    cluster.until_rollout("4 of 5 done; waiting", 300)?;
+    Ok(())
+}
+
+#[test]
+fn machines_of_role_etcd_go_first_and_an_aborted_rollout_is_taken_back() -> anyhow::Result<()> {
+    let (etcd, serving) = (["etcd1", "etcd2", "etcd3"], ["cp1", "cp2"]);
+    let all = [&etcd[..], &serving].concat();
+    let mut cluster = Cluster::apart("netns-long-rollout-apart", DOUBLE, &etcd, &serving)?;
+    cluster.with_slots(&all)?;
+    cluster.power_on(&all)?;
+    cluster.enrol(&all)?;
+    cluster.machinectl(
+        &["bootstrap", "-n", "etcd1", "--wait", "--timeout", "10h"],
+        180,
+    )?;
+    cluster.bootstrap("cp1", 180)?;
+    cluster.machinectl(&["status", "--wait", "--timeout", "10h"], 400)?;
+
+    let (old, new) = (
+        cluster.release("1.0.0", "owner")?,
+        cluster.release("1.1.0", "owner")?,
+    );
+    cluster.machinectl(&["rollout", "start", &new, "--canary", "1h"], 120)?;
+    cluster.rebooted("etcd1", 180)?;
+    cluster.until_rollout(
+        "etcd2 is next; running: etcd1: it is well, and has to stay so for 1h",
+        180,
+    )?;
+    cluster.machinectl(&["rollout", "abort"], 60)?;
+    cluster.until_rollout("1 of 5 done; aborted: by admin", 60)?;
+    let refused = cluster
+        .machinectl_ends(&["rollout", "start", &old], 120)?
+        .stderr;
+    ensure!(
+        refused.contains("etcd1: it runs 1.1.0, a later version"),
+        "{refused}"
+    );
+    cluster.machinectl(&["rollout", "start", &old, "--downgrade"], 120)?;
+    cluster.rebooted("etcd1", 180)?;
+    cluster.until_rollout("rollout of 1.0.0: 5 of 5 done; done", 180)?;
+
+    let load = Load::begin(&cluster, 1800);
+    cluster.machinectl(&["rollout", "start", &new], 120)?;
+    for name in all {
+        cluster.rebooted(name, 300)?;
+    }
+    cluster.until_rollout("rollout of 1.1.0: 5 of 5 done; done", 300)?;
+    none_was_lost(load)?;
+    cluster.done();
+    Ok(())
+}
+
+fn none_was_lost(load: Load) -> anyhow::Result<()> {
+    let (asked, failed) = load.end()?;
+    eprintln!("{asked} requests, {failed} failed");
+    ensure!(
+        asked > 100 && failed == 0,
+        "{failed} of {asked} requests failed"
+    );
+    Ok(())
+}

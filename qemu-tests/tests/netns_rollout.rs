@@ -1,0 +1,77 @@
+//! A control plane and a worker go to another version by one order, though the only machine that can lead it restarts for that. The
+//! disks' slots are played here: `long_rollout.rs` has real ones.
+
+use anyhow::ensure;
+use qemu_tests::netns::Cluster;
+
+const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
+const ALL: [&str; 2] = ["cp1", "w1"];
+
+#[test]
+fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
+    let mut cluster = Cluster::with_workers("netns-rollout", DOUBLE, &["cp1"], &["w1"])?;
+    cluster.with_slots(&ALL)?;
+    cluster.power_on(&ALL)?;
+    cluster.enrol(&ALL)?;
+    cluster.bootstrap("cp1", 180)?;
+    cluster.machinectl(&["status", "--wait", "--timeout", "10h"], 180)?;
+
+    let (foreign, release) = (
+        cluster.release("1.0.1", "stranger")?,
+        cluster.release("1.1.0", "owner")?,
+    );
+    for (words, code, why) in [
+        (&["status"][..], 1, "has had none"),
+        (
+            &["status", "-n", "w1"],
+            2,
+            "none of these machines is a control plane",
+        ),
+        (&["start", &foreign], 3, "cp1, w1: "),
+        (
+            &["start", &release, "--wait-for", "volumes .a=b"],
+            3,
+            "no such resource",
+        ),
+        (
+            &["start", &release, "--dry-run"],
+            0,
+            "nothing speaks against version 1.1.0",
+        ),
+    ] {
+        let ran = cluster.machinectl_ends(&[&["rollout"], words].concat(), 60)?;
+        ensure!(
+            ran.code == code && format!("{}{}", ran.stdout, ran.stderr).contains(why),
+            "{words:?}"
+        );
+        ensure!(
+            !cluster.keeps_a_release("cp1"),
+            "{words:?} has left a release"
+        );
+    }
+
+    cluster.starts_others("w1", false)?;
+    cluster.machinectl(&["rollout", "start", &release], 60)?;
+    cluster.rebooted("cp1", 180)?;
+    cluster.rebooted("w1", 180)?;
+    cluster.until_rollout(
+        "1 of 2 done; stopped: w1: it went back to 1.0.0: it did not start",
+        120,
+    )?;
+    let status = cluster.machinectl(&["status"], 60)?;
+    ensure!(
+        status.contains("next: machinectl rollout resume"),
+        "{status}"
+    );
+
+    cluster.starts_others("w1", true)?;
+    cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
+    cluster.rebooted("w1", 180)?;
+    let done = cluster.machinectl(&["rollout", "status", "--wait"], 180)?;
+    ensure!(
+        done.ends_with("rollout of 1.1.0: 2 of 2 done; done\n"),
+        "{done}"
+    );
+    cluster.done();
+    Ok(())
+}
