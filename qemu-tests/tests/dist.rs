@@ -103,8 +103,11 @@ impl Story {
             ..self.spec.clone()
         };
         let mut machine = Machine::boot(&self.image, &self.shop, &spec)?;
-        machine.console("cp1 is installed on ", 900)?;
-        machine.ended(120)?;
+        // iPXE's arguments take the place of the file's, which name the serial port: the next start tells.
+        if !net {
+            machine.console("cp1 is installed on ", 900)?;
+        }
+        machine.ended(900)?;
         self.boot(false)
     }
 
