@@ -66,6 +66,8 @@ chmod 644 "$out"/*
 sums=$(cd "$out" && sha256sum -- *)
 echo "$sums" >"$out/SHA256SUMS"
 openssl pkeyutl -sign -rawin -inkey "$keys/release.key" -in "$out/SHA256SUMS" -out "$out/SHA256SUMS.sig"
-rm -rf "$folder"
+rm -rf "$folder.old"
+[ ! -e "$folder" ] || mv -T "$folder" "$folder.old"
 mv -T "$out" "$folder"
+rm -rf "$folder.old"
 ls -lh "$folder"
