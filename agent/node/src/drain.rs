@@ -23,6 +23,8 @@ const EVICTION_RETRY: Duration = Duration::from_secs(1);
 /// The longest that one pass may take.
 const PASS: Duration = Duration::from_secs(60);
 
+const LONE: &str = "there is no other node to take the pods";
+
 /// Whether the mark is there.
 pub fn cordoned_here(annotations: &BTreeMap<String, String>) -> bool {
     annotations.contains_key(MARK)
@@ -65,6 +67,8 @@ pub async fn drain(
 #[derive(Clone)]
 pub struct Draining {
     pub seen: Drain,
+    /// Whether whatever keeps a pod from being evicted holds the machine, as a budget does.
+    pub strict: bool,
     began: Instant,
     limit: Duration,
     /// Of evictions; known once the node is cordoned.
@@ -76,6 +80,7 @@ impl Draining {
     pub fn new(limit: Duration) -> Self {
         Self {
             seen: Drain::default(),
+            strict: false,
             began: Instant::now(),
             limit,
             version: None,
@@ -94,6 +99,18 @@ impl Draining {
         let done =
             tokio::time::timeout(self.limit.min(PASS), self.evict(client, name, &mut lines)).await;
         self.seen.lasted = self.began.elapsed();
+        let unasked = match &done {
+            Ok(asked) => asked.as_ref().err().map(String::as_str),
+            Err(_) => Some("the API does not answer"),
+        };
+        if let Some(why) =
+            unasked.filter(|why| self.strict && *why != LONE && self.seen.held.is_empty())
+        {
+            self.seen.held.push(format!("cannot drain: {why}"));
+            self.seen
+                .left
+                .extend(self.seen.left.is_empty().then(|| "all".to_owned()));
+        }
         match done {
             Ok(Ok(())) if self.seen.left.is_empty() => {
                 lines.push("done: the pods have left".to_owned())
@@ -162,7 +179,8 @@ impl Draining {
                 Err(error) => {
                     let refusal = format!("{}{error}", whom(pod));
                     // Too many requests: a disruption budget, for now.
-                    if let Error::Refused { code: 429, .. } = error {
+                    let holds = self.strict || matches!(error, Error::Refused { code: 429, .. });
+                    if holds && !held.iter().any(|said| said.starts_with(&whom(pod))) {
                         held.push(refusal.clone());
                     }
                     lines.push(refusal);
@@ -179,7 +197,7 @@ async fn cordon(client: &KubeClient, name: &str) -> Result<(), String> {
     match all.iter().find(|node| node.metadata.name == name) {
         None => Err(format!("there is no node {name}")),
         // Others may not take pods now, and budgets count all the same: there it could be the last that runs them.
-        Some(_) if all.len() == 1 => Err("there is no other node to take the pods".to_owned()),
+        Some(_) if all.len() == 1 => Err(LONE.to_owned()),
         Some(this) if this.spec.unschedulable => Ok(()),
         Some(_) => {
             let patch = json!({

@@ -45,6 +45,9 @@ pub struct MachineOrder {
     pub drain_seconds: u32,
     /// How much longer disruption budgets are waited for. Zero: they hold nothing up.
     pub budget_seconds: u32,
+    /// Whether an API that cannot be asked, or refuses an eviction for any reason, counts as such a budget.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict_drain: bool,
 }
 
 impl MachineVerb {

@@ -788,6 +788,9 @@ pub struct UpgradeRequest {
     pub force: bool,
     #[prost(uint32, tag = "4")]
     pub budget_seconds: u32,
+    /// An API that cannot be asked, or refuses an eviction for any reason, holds the machine as a budget does. Else its pods are left out.
+    #[prost(bool, tag = "5")]
+    pub strict_drain: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeResponse {

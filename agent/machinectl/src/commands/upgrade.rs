@@ -247,6 +247,7 @@ async fn start(
         drain_seconds: power.drain_seconds(),
         budget_seconds: power.budget_seconds(),
         force: power.force,
+        strict_drain: false,
     };
     link.call("upgrade", link.machine().upgrade(request))
         .await?;

@@ -101,6 +101,9 @@ async fn api(nodes: Vec<Value>, pods: Vec<Vec<Value>>) -> ApiServer {
             ("POST", "/api/v1/namespaces/n/pods/held/eviction") => {
                 (429, json!({"message": "it would violate the budget"}))
             }
+            ("POST", "/api/v1/namespaces/n/pods/twice/eviction") => {
+                (500, json!({"message": "it has two budgets"}))
+            }
             _ => (
                 201,
                 json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}),
@@ -162,4 +165,29 @@ async fn a_lone_node_is_not_cordoned() {
     let said = told(Ok(api.client()), Duration::from_secs(60)).await;
     assert_eq!(said, ["left out: there is no other node to take the pods"]);
     assert_eq!(api.asked().len(), 1);
+}
+
+#[tokio::test]
+async fn a_strict_drain_is_held_by_whatever_keeps_it_from_evicting() {
+    let mut drain = Draining {
+        strict: true,
+        ..Draining::new(Duration::from_secs(60))
+    };
+    let nodes = vec![node("cp1", json!({})), node("w1", json!({}))];
+    let twice = vec![pod(json!({"metadata": {"name": "twice"}}))];
+    let answers = api(nodes, vec![vec![Value::Null], twice.clone(), twice, vec![]]).await;
+    let refused = ["cannot evict n/twice: it has two budgets"];
+    for held in [&["cannot drain: it is away"][..], &refused, &refused, &[]] {
+        drain.pass(&Ok(answers.client()), "cp1", &drop).await;
+        assert_eq!(drain.seen.held, held);
+        assert_eq!(drain.seen.left.is_empty(), held.is_empty());
+    }
+
+    let mut drain = Draining {
+        strict: true,
+        ..Draining::new(Duration::from_secs(60))
+    };
+    let lone = api(vec![node("cp1", json!({}))], vec![vec![]]).await;
+    drain.pass(&Ok(lone.client()), "cp1", &drop).await;
+    assert!(drain.seen.left.is_empty() && drain.seen.held.is_empty());
 }

@@ -42,7 +42,9 @@ impl Node {
         let config = &entry.bundle.config;
         let mut drain = self.orders.step(id, |open| {
             let limit = Duration::from_secs(open.order.drain_seconds.into());
-            open.drain.clone().unwrap_or_else(|| Draining::new(limit))
+            let mut drain = open.drain.clone().unwrap_or_else(|| Draining::new(limit));
+            drain.strict = open.order.strict_drain;
+            drain
         })?;
         if config.role().has_node() {
             let client = Kube::default().client(&access_going_down(entry).await);

@@ -250,6 +250,7 @@ impl Machines {
             drain_seconds: rollout.options.drain_seconds,
             budget_seconds: rollout.options.budget_seconds,
             force: false,
+            strict_drain: true,
         };
         let ordered = async {
             self.client(at(machine))

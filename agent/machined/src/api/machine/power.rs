@@ -44,6 +44,7 @@ pub(super) fn order(
         force,
         drain_seconds: if drain == 0 { DRAIN.0 } else { drain },
         budget_seconds,
+        strict_drain: false,
     })
 }
 

@@ -206,11 +206,9 @@ impl Machine {
         }
         let works = self.parts.control.works().await;
         let how = (request.drain_seconds, request.budget_seconds, request.force);
-        self.give(
-            record,
-            power::order(peer, MachineVerb::Upgrade { version, works }, how)?,
-        )
-        .await
+        let mut order = power::order(peer, MachineVerb::Upgrade { version, works }, how)?;
+        order.strict_drain = request.strict_drain;
+        self.give(record, order).await
     }
 }
 

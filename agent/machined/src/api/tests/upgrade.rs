@@ -86,6 +86,7 @@ async fn a_release_is_received_written_and_started_by_an_admin() {
     let request = |version: &str| v1::UpgradeRequest {
         version: version.to_owned(),
         force: true,
+        strict_drain: true,
         ..Default::default()
     };
     let refused = client.upgrade(request("1.3.0")).await.unwrap_err();
@@ -95,6 +96,7 @@ async fn a_release_is_received_written_and_started_by_an_admin() {
     );
     client.upgrade(request("1.2.0")).await.unwrap();
     assert_eq!(served.control.done.lock().unwrap()[0], "write the release");
+    assert!(served.orders.open().unwrap().strict_drain);
     let verb = served.orders.open().unwrap().verb;
     assert!(matches!(verb, MachineVerb::Upgrade { version, .. } if version.to_string() == "1.2.0"));
     let answers = prepared(&mut client, parts()).await.unwrap();
