@@ -14,6 +14,8 @@ pub(super) struct Terms<'a> {
     pub options: &'a Options,
     pub passed_ms: u64,
     pub aborted: bool,
+    /// Whether those that have not gone down yet are to stay: it is aborted, or its version has fallen back.
+    pub withdrawn: bool,
     /// Whether others have yet to begin: one that was done and is not well counts as away then.
     pub more_to_come: bool,
     /// Whether it is the first of its role.
@@ -173,7 +175,7 @@ fn ordered(
                 "it does not go down: {}",
                 machine.note
             ))),
-            false => terms.aborted.then(|| {
+            false => terms.withdrawn.then(|| {
                 News::Do(Effect::CallOff {
                     machine: machine.name.clone(),
                     order: order.id.clone(),
@@ -181,7 +183,7 @@ fn ordered(
             }),
         };
     }
-    if accepted && !terms.aborted {
+    if accepted && !terms.withdrawn {
         let why = report
             .called_off
             .as_deref()

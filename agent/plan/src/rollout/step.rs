@@ -96,6 +96,12 @@ impl Step {
                 options: &rollout.options,
                 passed_ms: u64::try_from(seen.passed.min(COUNTED).as_millis()).unwrap_or(0),
                 aborted: rollout.phase == Phase::Aborted,
+                withdrawn: rollout.phase == Phase::Aborted
+                    || (rollout.phase == Phase::Stopped
+                        && rollout
+                            .fell_back
+                            .iter()
+                            .any(|one| one.version == rollout.version)),
                 more_to_come,
                 first: !rollout.proved.contains(&machine.role),
             };

@@ -248,6 +248,20 @@ fn a_version_that_falls_back_is_begun_nowhere_else_until_a_person_says_so() {
 }
 
 #[test]
+fn machines_that_are_being_drained_stay_up_when_another_falls_back() {
+    let mut world = small(at_most(2));
+    world.machine("w1").sick = Some(Sickness::FallsBack);
+    world.machine("w2").pace = 2700;
+    world.until_it_is(Phase::Stopped);
+    assert_eq!(world.state("w2"), "upgrading");
+    world.pass(3600);
+    assert_eq!(
+        (world.machine("w2").restarts, world.state("w2")),
+        (0, "prepared")
+    );
+}
+
+#[test]
 fn what_stops_it_is_named() {
     for (sick, told, restarted) in [
         (
