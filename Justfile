@@ -50,7 +50,7 @@ sim count="100000": nextest
 # Stories on machines made of namespaces: real control planes at this machine's own speed. Needs root.
 namespaces: (spaces "namespaces")
 
-# The longer ones: another key for Kubernetes Secrets on three control planes, a lost cluster that comes back from a copy, joins under kills, and the conformance tests that need no pod.
+# The longer ones: another key for Kubernetes Secrets on three control planes, a lost cluster that comes back from a copy, joins under kills, rollouts, and the conformance tests that need no pod.
 namespaces-long: suite (spaces "namespaces-long")
 
 [private]
@@ -66,7 +66,7 @@ kills runs="100": binaries nextest
 # Stories on booted machines. Logs of a failed one stay where it says.
 stories: (releases "0.0.1") (booted "stories")
 
-# The longer ones: a machine through hard times, a server from a stick to Ready, workers that join, one of them by kubeadm, reset, renewal and thirty conformance tests. More than an hour where machines are emulated.
+# The longer ones: a machine through hard times, a server from a stick to Ready, workers that join, one of them by kubeadm, reset, renewal, a rollout and thirty conformance tests. More than an hour where machines are emulated.
 stories-long: suite registry storage-servers (releases "0.0.1 0.0.2") (booted "stories-long")
 
 # The story of a server whose firmware starts only what is signed: it has its first system from the network, and goes over to another.
