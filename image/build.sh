@@ -5,6 +5,7 @@
 #   image   base + components + tree/ + the agent, sealed: seconds, changes with the agent
 # MACHINED_BINARY names the agent's binary, with machined-offsite beside it; without it the image is made without an agent.
 # MACHINED_VERSION is the system's version: three numbers, greater than those of the last release. Without it: 0.0.0.
+# OLDER_KUBERNETES and OLDER_ETCD add older minors (older.sh). ETCD_MINOR=3.6 has that one in place of the newest.
 # DEBIAN_TODAY=1 makes the base anew, of the packages that Debian has today.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
@@ -88,6 +89,32 @@ programs() {
     done
 }
 
+# older_minors ROOT: each in a folder of its own, which agent/plan/src/render/images.rs names.
+older_minors() {
+    local lib=$1/usr/lib program its from name
+    while read -r program its from; do
+        mkdir -p "$lib/$program/${its%.*}"
+        case $program in
+        kubernetes) programs "$from" "$lib/$program/${its%.*}" kubelet kube-apiserver kube-controller-manager kube-scheduler kube-proxy ;;
+        etcd) programs "$from" "$lib/$program/${its%.*}" etcd etcdutl ;;
+        esac
+    done <<<"$older"
+    [ -n "${OLDER_KUBERNETES:-}" ] || return 0
+    mkdir "$lib/kubernetes/node"
+    for name in kubelet kube-proxy; do
+        if [ -L "$lib/kubernetes/bin/$name" ]; then
+            ln -s "../bin/$(readlink "$lib/kubernetes/bin/$name")" "$lib/kubernetes/node/$name"
+        else
+            mv "$lib/kubernetes/bin/$name" "$lib/kubernetes/node/"
+        fi
+        ln -sf "../node/$name" "$lib/kubernetes/bin/$name"
+    done
+    install -D -m 644 "$here/older/kubelet.conf" "$lib/systemd/system/kubelet.service.d/minor.conf"
+}
+
+# versions PROGRAM NEWEST: all that the image has of it, the newest first.
+versions() { { echo "$2"; awk -v program="$1" '$1 == program { print $2 }' <<<"$older"; } | paste -sd' '; }
+
 # assemble ROOT: the final tree. Base files are hard links, so everything here replaces, never edits.
 assemble() {
     local root=$1 etc=$1/usr/share/factory/etc path
@@ -105,6 +132,9 @@ assemble() {
     echo "$kubernetes_version" >"$root/usr/lib/kubernetes/version"
     tar -C "$here/tree" --mode=u=rwX,go=rX,a-s -c . | tar -C "$root" --no-same-owner -x
     sed "s/@VERSION@/$version/; s/@BUILD@/$key/" "$here/tree/usr/lib/os-release" >"$root/usr/lib/os-release"
+    printf 'MACHINED_KUBERNETES="%s"\nMACHINED_ETCD="%s"\n' "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")" \
+        >>"$root/usr/lib/os-release"
+    [ -z "$older" ] || older_minors "$root"
     install -m 644 "$release_keys/root.pem" "$root/usr/share/machined/release-roots.pem"
     "$here/embedded/image.sh" "$root/usr/share/machined/embedded.tar"
     if [ -n "${MACHINED_BINARY:-}" ]; then
@@ -155,14 +185,19 @@ manifest() {
             name=${path##*/}
             echo "${name%%-*} $(cat "$path/VERSION")"
         done
+        awk 'NF { print "older-" $1, $2 }' <<<"$older"
         cat "$root/usr/share/machined/packages"
     }
 }
 
 kubernetes=$(KEEP_GO_CACHE=1 "$here/kubernetes.sh") # the others go on with it
 kubernetes_version=$("$kubernetes/kubelet" --version | cut -d' ' -f2)
-{ read -r etcd; read -r containerd; read -r coredns; read -r cni; } < <("$here/components.sh" etcd containerd coredns cni)
+older=$("$here/older.sh")
+{ read -r etcd; read -r containerd; read -r coredns; read -r cni; } < <("$here/components.sh" "etcd${ETCD_MINOR:+-$ETCD_MINOR}" containerd coredns cni)
 [ -n "${cni:-}" ] || die "not all components are there"
+for all in "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")"; do
+    tr ' ' '\n' <<<"$all" | cut -d. -f1,2 | sort -CruV || die "$all: older minors are older than the image's own, and named newest first"
+done
 base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.tsv; declare -f boot_parts) | short_hash)
 base=$bases/$base_key
 exec 9>"$images/.lock"
@@ -173,7 +208,8 @@ version=${MACHINED_VERSION:-0.0.0}
 [[ $version =~ ^(0|[1-9][0-9]{0,6})(\.(0|[1-9][0-9]{0,6})){2}$ ]] || die "MACHINED_VERSION=$version: a version has three numbers, such as 1.2.0"
 release_keys=$("$here/release-keys.sh")
 # The image has its key in it, so this names no folder of the machine that builds.
-key=$( (echo "$base_key $version"; basename -a "$kubernetes" "$etcd" "$containerd" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd
+key=$( (echo "$base_key $version"; basename -a "$kubernetes" "$etcd" "$containerd" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
+    awk -F/ '{ print $NF }' <<<"$older"
     cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base/boot/systemd-bootx64.efi" /bin/busybox /sbin/dmsetup
     [ -z "${SECUREBOOT_KEY:-}" ] || sha256sum <"$SECUREBOOT_KEY"
     if [ -n "${MACHINED_BINARY:-}" ]; then cat "$MACHINED_BINARY" "$(dirname "$MACHINED_BINARY")/machined-offsite" | sha256sum; digest ../agent/machined/dist; fi) | short_hash)

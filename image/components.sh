@@ -1,5 +1,5 @@
 #!/bin/bash
-# components.sh NAME...: builds programs from upstream's Go modules and prints the folder of each: kubernetes etcd containerd
+# components.sh NAME...: builds programs from upstream's Go modules and prints the folder of each: kubernetes etcd etcd-3.6 containerd
 # coredns cni conformance. What is built and in which version stands in components/NAME/go.mod; KUBERNETES_MINOR=1.36 takes 1.36.mod
 # beside it. Results live outside the tree, under a key made of everything that went in; only what is missing is built.
 set -euo pipefail
@@ -27,11 +27,12 @@ of() {
         what=(. k8s.io/kubernetes/cmd/kubectl k8s.io/kubernetes/cmd/kubeadm)
         ;;
     etcd) module=go.etcd.io/etcd/server/v3 links=(etcdctl etcdutl) ;;
+    etcd-3.6) module=go.etcd.io/etcd/server/v3 links=(etcdutl) ;;
     containerd) module=github.com/containerd/containerd/v2 what=(. tool) links=(ctr) tags=urfave_cli_no_docs,no_btrfs,no_devmapper,no_zfs ;;
     coredns) module=github.com/coredns/coredns ;;
     cni) module=github.com/containernetworking/plugins what=(tool) ;;
     conformance) module=k8s.io/kubernetes tags=selinux,notest,grpcnotrace what=(tool) suite=k8s.io/kubernetes/test/e2e ;;
-    *) die "$1 is none of kubernetes, etcd, containerd, coredns, cni, conformance" ;;
+    *) die "$1 is none of kubernetes, etcd, etcd-3.6, containerd, coredns, cni, conformance" ;;
     esac
     version=$(version_in "$here/components/$1/$modfile" "$module")
     case $1 in
@@ -100,7 +101,7 @@ build() { # build NAME PLACE
         die "$name was not built"
     [ -z "$suite" ] || go test -c "${its[@]}" -vet=off -ldflags "-s -w ${stamps[*]}" -o "$work/out/" "$suite" >&2 </dev/null ||
         die "$suite was not built"
-    for link in "${links[@]}"; do ln -s "$name" "$work/out/$link"; done
+    for link in "${links[@]}"; do ln -s "${name%%-*}" "$work/out/$link"; done
     echo "$version" >"$work/out/VERSION"
     chmod 755 "$work/out"
     mv -T "$work/out" "$store/$2"

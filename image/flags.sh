@@ -1,6 +1,6 @@
 #!/bin/bash
-# flags.sh [MINOR...]: writes what the programs of the image know into agent/config/src/rules/known/: a line for each flag (flags.txt)
-# and feature gate (gates.txt), with the minor versions of Kubernetes that have it. Run it when a version changes; a test compares
+# flags.sh [MINOR...]: writes what the programs of the image know into agent/config/src/rules/known/: a line for each flag (flags.txt),
+# feature gate (gates.txt) and resource of the API (apis.txt), with the minor versions of Kubernetes that have it. Run it when a version changes; a test compares
 # the newest minor with the programs themselves.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
@@ -81,6 +81,8 @@ END
         grep -q "^$gate ${minor#1.} " "$work/gates" || echo "$gate ${minor#1.} free"
     done >"$work/clients"
     cat "$work/clients" >>"$work/gates"
+    jq -r --arg minor "${minor#1.}" '.groupVersion as $at | .resources[] | select(.verbs | index("list")) | "\($at) \(.name) \(.kind) \($minor)"' \
+        "$source"/api/discovery/apis__*__*.json >>"$work/apis"
 done
 # etcd's help does not say what a flag takes: its source does, for all but lists.
 etcd=$("$here/components.sh" etcd)
@@ -94,4 +96,5 @@ mkdir -p "$out"
 join_minors() { awk '{ key = $1 " " $2 (NF > 3 ? " " $3 : ""); if (!(key in at)) { order[++n] = key } at[key] = at[key] " " $NF } END { for (i = 1; i <= n; i++) print order[i] at[order[i]] }' | sort; }
 { join_minors <"$work/flags"; cat "$work/etcd"; } >"$out/flags.txt"
 awk '{ print $1, $3, $2 }' "$work/gates" | join_minors >"$out/gates.txt"
+join_minors <"$work/apis" >"$out/apis.txt"
 wc -l "$out"/*.txt >&2

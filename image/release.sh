@@ -36,6 +36,7 @@ partition() {
     sfdisk --json "$image/disk.raw" | jq --arg name "$1" \
         'first(.partitiontable.partitions[] | select(.name | startswith($name))) | {partition: {type: .type | ascii_downcase, name, id: .uuid | ascii_downcase}}'
 }
+older() { sed -n "s/^older-$1 //p" "$image/manifest" | jq -Rn '[inputs]'; }
 file=EFI/machined/$version.efi
 {
     described usr "$(partition usr-)"
@@ -43,8 +44,9 @@ file=EFI/machined/$version.efi
     described kernel.efi "$(jq -n --arg file "$file" '{$file}')"
 } | jq -s --arg version "$version" --arg floor "${RELEASE_FLOOR:-0.0.0}" --arg from "${RELEASE_FROM:-0.0.0}" --arg image "$file" \
     --arg kubernetes "$(sed -n 's/^kubernetes //p' "$image/manifest")" --arg etcd "$(sed -n 's/^etcd //p' "$image/manifest")" \
-    --arg arguments "console=tty0 $(cat "$image/cmdline")" \
-    '{format: 1, product: "machined", architecture: "x86-64", $version, $floor, $from, $kubernetes, $etcd, parts: ., start: {$image, $arguments}}' \
+    --argjson olderKubernetes "$(older kubernetes)" --argjson olderEtcd "$(older etcd)" --arg arguments "console=tty0 $(cat "$image/cmdline")" \
+    '{format: 1, product: "machined", architecture: "x86-64", $version, $floor, $from, $kubernetes, $etcd, $olderKubernetes, $olderEtcd,
+        parts: ., start: {$image, $arguments}}' \
     >"$work/manifest.json"
 openssl pkeyutl -sign -rawin -inkey "$keys/release.key" -in "$work/manifest.json" -out "$work/manifest.sig"
 cp "$keys/keys.pem" "$keys/keys.sig" "$work/"

@@ -38,6 +38,8 @@ trap 'rm -rf "$out"' EXIT
 
 "$here/binaries.sh"
 export MACHINED_BINARY=$PWD/target/release/machined MACHINED_VERSION=$version
+# Clusters of the minor before take the release with the minor that they run, and are raised afterwards.
+export OLDER_KUBERNETES=${OLDER_KUBERNETES-1.36}
 image=$(DEBIAN_TODAY=1 image/build.sh)
 image/release.sh "$out/$name.release"
 cp "$(image/media.sh "$image")"/medium.{iso,efi} "$out/"
