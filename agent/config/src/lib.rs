@@ -20,6 +20,7 @@ pub mod generate;
 mod machine;
 pub mod medium;
 mod merge;
+mod other_minor;
 mod path;
 mod pattern;
 mod problem;
@@ -46,11 +47,12 @@ pub use agreement::{clashes, disagreements};
 pub use bundle::Bundle;
 pub use ipnet::IpNet;
 pub use machine::MachineConfig;
+pub use other_minor::problems_with;
 pub use problem::{Fault, Problem, Problems};
 pub use read::{LARGEST, holds_secrets_alone, read, read_secrets, read_stored};
 pub use redacted::without_redacted_secrets;
 pub use reference::reference_markdown;
-pub use rules::{ETCD_GATES, go_duration, is_label_value};
+pub use rules::{ETCD_GATES, RemovedApi, go_duration, is_label_value, removed_apis};
 pub use schema::json_schema;
 pub use scrubber::Scrubber;
 pub use secrets::{
@@ -60,9 +62,9 @@ pub use secrets::{
 pub use types::{
     Arg, BackupStore, Bond, BondMode, Cidr, Component, ComponentSource, Containerd, DataVolume,
     DiskSelector, DiskSize, EMBEDDED_IMAGE, Endpoint, EtcdBackup, EtcdRunAs, Firewall, Hardware,
-    HashPolicy, HostVolume, Hostname, Ingress, Interface, InterfaceSelector, Kubelet,
-    KubernetesVersion, LacpRate, Made, Mirror, Network, NetworkAddon, OutgoingProxy, PROGRAM_FILES,
-    PathType, Program, Proxy, ProxyMode, Registry, Role, Route, RoutingRule, San, Syslog, Taint,
-    TaintEffect, Transport, VirtualIp, WORKER_ROLE, is_system_partition,
+    HashPolicy, HostVolume, Hostname, ImageVersions, Ingress, Interface, InterfaceSelector,
+    Kubelet, KubernetesVersion, LacpRate, Made, Mirror, Network, NetworkAddon, OutgoingProxy,
+    PROGRAM_FILES, PathType, Program, Proxy, ProxyMode, Registry, Role, Route, RoutingRule, San,
+    Syslog, Taint, TaintEffect, Transport, VirtualIp, WORKER_ROLE, is_system_partition,
 };
 pub use warnings::{members as members_warning, warnings};

@@ -8,8 +8,8 @@ use ipnet::IpNet;
 
 use crate::types::{
     Cidr, Component, ComponentSource, Containerd, DataVolume, DiskSelector, Endpoint, EtcdBackup,
-    EtcdRunAs, Hardware, Hostname, Kubelet, KubernetesVersion, Network, NetworkAddon,
-    OutgoingProxy, Proxy, Role, San, Syslog, VirtualIp,
+    EtcdRunAs, Hardware, Hostname, ImageVersions, Kubelet, KubernetesVersion, Network,
+    NetworkAddon, OutgoingProxy, Proxy, Role, San, Syslog, VirtualIp,
 };
 
 /// Everything one machine should be. Built only by [`crate::read`].
@@ -41,7 +41,7 @@ pub struct MachineConfig {
     pub(crate) start_timeout: Duration,
     pub(crate) kubernetes_version: KubernetesVersion,
     pub(crate) any_patch: bool,
-    pub(crate) image_version: Option<KubernetesVersion>,
+    pub(crate) image_version: Option<ImageVersions>,
     pub(crate) pod_subnets: Vec<IpNet>,
     pub(crate) service_subnets: Vec<IpNet>,
     pub(crate) dns_domain: String,
@@ -217,15 +217,20 @@ impl MachineConfig {
         self.start_timeout
     }
 
-    /// The same on a machine whose image has this Kubernetes. kubelet is always the image's, and so is the rest
-    /// where it does not come from a registry, whatever the document says: a machine boots later images with the
-    /// document that it has.
+    /// The same on a machine that runs these versions, whatever the document says: a machine boots later images, and is raised to later
+    /// minors, with the document that it has.
     #[must_use]
-    pub fn on_image(self, has: KubernetesVersion) -> Self {
+    pub fn on_image(self, runs: ImageVersions) -> Self {
         Self {
-            image_version: Some(has),
+            image_version: Some(runs),
             ..self
         }
+    }
+
+    /// Those, where this is a machine's config.
+    #[must_use]
+    pub fn image_versions(&self) -> Option<ImageVersions> {
+        self.image_version
     }
 
     /// The Kubernetes version that the document says.
@@ -241,20 +246,26 @@ impl MachineConfig {
         self.kubernetes_version == version || (self.any_patch && minors.0 == minors.1)
     }
 
-    /// The version of the control plane and of what is in the cluster: the document's, but for
+    /// The version of the controllers and of what is in the cluster: the document's, but for
     /// [`MachineConfig::on_image`].
     #[must_use]
     pub fn kubernetes_version(&self) -> &KubernetesVersion {
-        match (&self.image_version, &self.component_source) {
-            (Some(has), ComponentSource::Embedded) => has,
-            _ => &self.kubernetes_version,
-        }
+        let runs = self.image_version.as_ref();
+        runs.map_or(&self.kubernetes_version, |runs| &runs.controllers)
+    }
+
+    /// The version of this machine's API server, which is raised first.
+    #[must_use]
+    pub fn api_server_version(&self) -> KubernetesVersion {
+        self.image_version
+            .map_or(self.kubernetes_version, |runs| runs.api_server)
     }
 
     /// The version of this machine's kubelet.
     #[must_use]
     pub fn kubelet_version(&self) -> KubernetesVersion {
-        self.image_version.unwrap_or(self.kubernetes_version)
+        self.image_version
+            .map_or(self.kubernetes_version, |runs| runs.kubelet)
     }
 
     /// One pod range, or two of different families, the preferred first.

@@ -17,7 +17,7 @@ use crate::rules;
 use crate::secrets::ClusterSecrets;
 use crate::stream::Stream;
 use crate::structure::{self, Structure};
-use crate::types::Role;
+use crate::types::{KubernetesVersion, Role};
 use crate::yaml::Node;
 
 /// The largest input that is read: 1 MiB. Real ones are below 32 KiB.
@@ -29,7 +29,7 @@ pub const LARGEST: usize = 1024 * 1024;
 /// # Errors
 /// Every problem of the stream, in the order of its lines.
 pub fn read(bytes: &[u8]) -> Result<Bundle, Problems> {
-    read_as(bytes, false)
+    read_as(bytes, false, None)
 }
 
 /// Reads what a machine has accepted and stored, perhaps with an earlier release: rules that came later are not asked.
@@ -37,10 +37,15 @@ pub fn read(bytes: &[u8]) -> Result<Bundle, Problems> {
 /// # Errors
 /// Every problem of the stream, in the order of its lines.
 pub fn read_stored(bytes: &[u8]) -> Result<Bundle, Problems> {
-    read_as(bytes, true)
+    read_as(bytes, true, None)
 }
 
-fn read_as(bytes: &[u8], stored: bool) -> Result<Bundle, Problems> {
+/// `version`: as if the document named this Kubernetes.
+pub(crate) fn read_as(
+    bytes: &[u8],
+    stored: bool,
+    version: Option<KubernetesVersion>,
+) -> Result<Bundle, Problems> {
     let text = text(bytes)?;
     let mut stream = Stream::parse(text);
     let (mut config, mut secrets, mut hidden) = (None, None, Vec::new());
@@ -48,7 +53,10 @@ fn read_as(bytes: &[u8], stored: bool) -> Result<Bundle, Problems> {
     let machine = stream.take(MACHINE_CONFIG);
     if let Some(node) = &machine {
         let mut report = Report::new(node, stored);
-        let found: (_, MachineDocument) = shape(node, MACHINE_CONFIG, &mut report);
+        let mut found: (_, MachineDocument) = shape(node, MACHINE_CONFIG, &mut report);
+        if let Some(version) = version {
+            found.1.cluster.kubernetes_version = version.to_string();
+        }
         redacted::report(node, &mut report);
         holder = rules::Holder {
             role: rules::role(&found.1, &report),

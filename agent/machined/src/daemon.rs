@@ -24,6 +24,7 @@ use crate::clock::{self, Raised};
 use crate::fallback::Fallback;
 use crate::identity::Identity;
 use crate::maintenance;
+use crate::minors::Minors;
 use crate::network_trial;
 use crate::node_control::NodeControl;
 use crate::reconcile::Reconciler;
@@ -63,7 +64,7 @@ pub async fn run() -> anyhow::Result<()> {
     let Some(ledger) = opened.await else {
         return Ok(());
     };
-    let ledger = Arc::new(ledger.on_image(image::kubernetes()));
+    let ledger = Arc::new(ledger.on_image(image::own()));
     let mut raised = raise_clock(&ledger, last_synchronized_ms());
     let audit = Audit::new(&state.join("audit.log"), Arc::clone(&board));
 
@@ -183,7 +184,11 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
         wake: wake.clone(),
         watchdog,
         watch: Watch::new(journal, raised),
-        fallback: Fallback::new(Arc::clone(&ledger), image::kubernetes()),
+        fallback: Fallback::new(
+            Arc::clone(&ledger),
+            ledger.image().map(|image| image.kubernetes),
+        ),
+        minors: Minors::default(),
     };
     ready("configured");
     let serve = async {

@@ -7,6 +7,7 @@ mod fallback;
 mod identity;
 mod maintenance;
 mod metrics;
+mod minors;
 mod network_trial;
 mod no_state;
 mod node_control;

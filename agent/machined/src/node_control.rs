@@ -4,8 +4,8 @@ mod begin;
 mod data;
 mod etcd;
 mod members;
+mod minors;
 mod power;
-
 mod reset;
 mod secrets;
 mod tokens;

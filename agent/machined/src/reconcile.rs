@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use machine_config::ClusterSecrets;
+use machine_config::{ClusterSecrets, ImageVersions};
 use machine_node::conditions::{Condition, Kind, Source};
 use machine_node::ledger::{Entry, Ledger};
 use machine_node::{Node, NodeError, backup, volumes};
@@ -20,6 +20,7 @@ use machine_plan::stages::{Stage, plan};
 use machine_plan::verdict::{Plan, Verdict};
 
 use crate::fallback::{Fallback, Refusing};
+use crate::minors::Minors;
 use crate::status::{Board, Intermediates, StageStatus, Status};
 use crate::wake::Wake;
 use crate::watch::Watch;
@@ -42,12 +43,14 @@ pub struct Reconciler {
     pub watch: Watch,
     /// What programs run with where they refuse what is new.
     pub fallback: Fallback,
+    /// Which minors the machine keeps to.
+    pub minors: Minors,
 }
 
-/// What was desired last, and from which generation, refused by whom, facts, token's end and membership.
+/// What was desired last, and from which generation, refused by whom, versions, facts, token's end and membership.
 type LastDesired = (
     (
-        (u64, Refusing),
+        (u64, Refusing, Option<ImageVersions>),
         HostFacts,
         Option<SystemTime>,
         Option<Membership>,
@@ -121,6 +124,10 @@ impl Reconciler {
                 desired,
                 plan,
             };
+            let other = self
+                .minors
+                .note((&self.ledger, &self.board), &entry, &intermediates)
+                || other;
             self.publish(&entry, intermediates, node_ready, &stages, looks);
             before = stages;
 
@@ -187,7 +194,11 @@ impl Reconciler {
         let joined = self.ledger.membership().ok().flatten();
         let number = entry.generation.number;
         let from = (
-            (number, self.fallback.refusing(number)),
+            (
+                number,
+                self.fallback.refusing(number),
+                entry.bundle.config.image_versions(),
+            ),
             facts.clone(),
             self.token_expires(),
             joined,

@@ -107,7 +107,7 @@ impl Rollouts {
         let needed = stored
             .as_ref()
             .map(|stored| &stored.rollout)
-            .filter(|rollout| !rollout.phase.is_over());
+            .filter(|rollout| !rollout.phase.is_over() && rollout.has_release());
         self.keep_release(entry, memory, needed, changing);
 
         let Some(Stored {

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use machine_node::conditions::{Condition, Source};
 use machine_node::host::{has_module, has_parameter};
-use machine_node::image::misfit;
 use machine_node::journal::Journal;
 use machine_node::ledger::{Entry, Ledger};
 use machine_node::pods;
@@ -91,7 +90,7 @@ impl Watch {
             loops: &loops,
             etcd_silent: self.etcd_silent(desired, observed),
             clock: &self.clock(ledger, entry),
-            misfit: misfit(&entry.bundle.config, entry.bundle.config.kubelet_version()),
+            misfit: ledger.misfit(&entry.bundle.config),
             config: &entry.bundle.config,
             endpoint: &entry.bundle.config.control_plane_endpoint().to_string(),
             refused: &refused,

@@ -131,7 +131,11 @@ impl Backup {
         let part = self.folder.part(name);
         let received = receive::receive(self, job, &part).await?;
         let scratch = self.folder.scratch();
-        let proof = proof::prove(&self.programs, &part, &scratch, &job.first_key).await;
+        let programs = job
+            .programs
+            .as_ref()
+            .map_or(self.programs.as_path(), Path::new);
+        let proof = proof::prove(programs, &part, &scratch, &job.first_key).await;
         let proof = proof.map_err(|error| {
             failure(format!(
                 "the copy that was just taken is no good, and not kept: {error:#}"

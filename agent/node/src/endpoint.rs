@@ -32,6 +32,15 @@ pub async fn answers(config: &MachineConfig, secrets: &ClusterSecrets) -> bool {
     }
 }
 
+/// The minor of the API server that answers there.
+pub async fn minor(entry: &Entry) -> Option<u16> {
+    crate::minors::of_api_server(&client(
+        &entry.bundle.config,
+        entry.bundle.secrets.as_ref()?,
+    )?)
+    .await
+}
+
 async fn says(client: &KubeClient) -> Result<(), Error> {
     let asked = tokio::time::timeout(REQUEST_TIMEOUT, client.check("/version")).await;
     match asked {

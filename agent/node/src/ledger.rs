@@ -11,6 +11,7 @@
 //! - `control-planes`: where they are, see [`control_planes`].
 //! - `etcd.membership`: this machine's member of etcd, see [`membership`].
 //! - `extras`: which extra settings programs have run with, see [`extras`].
+//! - `minors`, `minors.copy`: the minors of Kubernetes and etcd that the machine keeps to, see [`image`].
 //! - `etcd.order`, `etcd-snapshot-SHA256`: the last order about it, and what came with it, see [`etcd`].
 //!
 //! Every write is: temporary file, fsync, rename, fsync of the directory; only
@@ -34,7 +35,8 @@ mod witnesses;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use machine_config::{Bundle, KubernetesVersion};
+use machine_config::Bundle;
+use machine_plan::minors::{Image, Pins};
 
 use crate::boot::Now;
 use crate::durable;
@@ -42,6 +44,7 @@ use crate::durable;
 pub use entry::{Entry, Generation, Mode, State};
 pub use extras::{Extras, Ran, RefusedSettings};
 pub use force::Earlier;
+pub(crate) use image::pins;
 pub use orders::{BootstrapOrder, OrderState};
 pub use witnesses::Witnesses;
 
@@ -127,8 +130,8 @@ impl Acceptance {
 pub struct Ledger {
     directory: PathBuf,
     clock: Box<dyn Fn() -> Now + Send + Sync>,
-    /// The Kubernetes of this system's image, where it is known.
-    image: Option<KubernetesVersion>,
+    /// What this system's image has, where it is known.
+    image: Option<Image>,
     inner: Mutex<Inner>,
     /// Why the last write failed.
     trouble: Mutex<Option<String>>,
@@ -138,6 +141,7 @@ struct Inner {
     entries: Vec<Arc<Entry>>,
     unreadable: Vec<(u64, String)>,
     newest: u64,
+    pins: Pins,
 }
 
 impl Ledger {
@@ -149,11 +153,14 @@ impl Ledger {
     ) -> Result<Self, LedgerError> {
         durable::make_directories(directory).map_err(io("make", directory))?;
         etcd::tidy_up(directory);
-        let (entries, unreadable, newest) = entry::read_all(directory)?;
+        let (entries, mut unreadable, newest) = entry::read_all(directory)?;
+        let (pins, wrong) = image::read(directory);
+        unreadable.extend(wrong.map(|why| (u64::MAX, why)));
         let inner = Mutex::new(Inner {
             entries,
             unreadable,
             newest,
+            pins: pins.booted(&clock().boot_id),
         });
         Ok(Self {
             directory: directory.to_owned(),
@@ -243,7 +250,7 @@ impl Ledger {
             });
         }
         let mut entry = Entry::new(inner.newest + 1, acceptance, &(self.clock)());
-        entry.run_on(self.image);
+        entry.run_on(self.image.as_ref(), &inner.pins);
         entry.unproven = Some(heard).filter(|heard| heard.any());
         if let Err(refused) = self.watched(entry.write(&self.directory)) {
             // It may be there as a whole: who hears an error must not find it in force after the next start.

@@ -40,6 +40,7 @@ pub mod ledger;
 mod links;
 mod locked_secrets;
 mod logind;
+pub mod minors;
 mod observe;
 pub mod orders;
 pub mod pods;
@@ -53,7 +54,6 @@ pub mod reset;
 mod retire;
 pub mod rollout;
 pub mod routes;
-
 pub mod signer;
 pub mod sources;
 mod stable_address;

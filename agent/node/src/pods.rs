@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use machine_plan::files::RenderedFile;
+
 const NAMES: [&str; 4] = [
     "etcd",
     "kube-apiserver",
@@ -27,6 +29,32 @@ pub fn restarts(logs: &str, hostname: &str) -> BTreeMap<String, u32> {
 pub fn last_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
     let newest = newest(Path::new(logs), name, hostname);
     newest.map(|(_, path)| tail(&path)).unwrap_or_default()
+}
+
+/// Whether the manifest that kubelet has is of this one's program, and a container of its pod was started.
+pub(crate) fn has_begun(logs: &str, (name, hostname): (&str, &str), wanted: &RenderedFile) -> bool {
+    let written = std::fs::read_to_string(&wanted.path).unwrap_or_default();
+    let uid = |line: &str| {
+        Some(
+            line.trim()
+                .strip_prefix("uid: ")?
+                .trim_matches('"')
+                .to_owned(),
+        )
+    };
+    // Its UID is made anew with its certificate.
+    let rest = |text: &str| {
+        text.lines()
+            .filter(|line| uid(line).is_none())
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
+    };
+    let started = |uid: String| {
+        let folder = Path::new(logs).join(format!("kube-system_{name}-{hostname}_{uid}/{name}"));
+        std::fs::read_dir(folder).is_ok_and(|mut files| files.next().is_some())
+    };
+    rest(&written) == rest(wanted.content.expose())
+        && written.lines().find_map(uid).is_some_and(started)
 }
 
 // A changed manifest is a new pod with a folder of its own: the newest counts.

@@ -9,6 +9,7 @@ mod write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use machine_plan::minors::Has;
 use machine_plan::release::{Manifest, Version};
 use machine_plan::starts::{self, Start, What};
 use machine_plan::trial::Works;
@@ -64,6 +65,8 @@ pub struct System {
     pub running: Version,
     /// The one beside it.
     pub other: Option<Version>,
+    /// What the one beside it has, where it was prepared and has not run since.
+    pub other_has: Option<Has>,
     /// Below which nobody goes back.
     pub floor: Version,
     /// Whether this machine's own disk decides what starts.
@@ -87,9 +90,16 @@ impl System {
         let trial = Record::last().map(|record| record.seen_by(running, trial::is_one()));
         let free = rustix::fs::statvfs(STATE)
             .map_or(0, |room| room.f_bavail.saturating_mul(room.f_frsize));
+        let (other, ready) = (
+            other(running),
+            read::<Manifest>(Path::new(FOLDER).join(READY)).ok(),
+        );
         Self {
             running,
-            other: other(running),
+            other,
+            other_has: ready
+                .filter(|ready| Some(ready.version) == other)
+                .map(|ready| ready.has()),
             floor: trial.as_ref().map(Record::floor).unwrap_or_default(),
             own_disk: firmware::variable(esp::PARTITION).is_some(),
             trial,

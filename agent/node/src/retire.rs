@@ -101,7 +101,7 @@ fn is_of(holder: &str, hostname: &str) -> bool {
     rest.is_some_and(|rest| rest.starts_with('_'))
 }
 
-async fn listens(port: u16) -> bool {
+pub(crate) async fn listens(port: u16) -> bool {
     let at = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let refused = |tried: std::io::Result<TcpStream>| {
         tried.is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)

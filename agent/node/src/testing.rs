@@ -191,7 +191,7 @@ pub fn manifest(version: &str, usr: &[u8], kernel: &[u8]) -> Vec<u8> {
     let manifest = json!({
         "format": 1, "product": "machined", "architecture": "x86-64", "version": version,
         "kubernetes": kubernetes_version(),
-        "etcd": format!("v{}.1", machine_plan::render::embedded_etcd()),
+        "etcd": format!("v3.{}.1", machine_plan::render::EMBEDDED_ETCD),
         "parts": [
             part("usr", usr, json!({ "partition": { "type": id, "name": "usr", "id": id } })),
             part("kernel.efi", kernel, json!({ "file": "EFI/machined/1.efi" })),

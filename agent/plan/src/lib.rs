@@ -15,6 +15,7 @@ pub mod judge;
 pub mod machine_order;
 pub mod maintenance_lock;
 pub mod membership;
+pub mod minors;
 pub mod observed;
 pub mod order;
 pub mod recovery;

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 
 use machine_config::KubernetesVersion;
 use machine_plan::desired::Desired;
+use machine_plan::minors::{Image, Part, Pins, Raise};
+use machine_plan::release::Version;
 use machine_plan::render::cluster_objects;
 
 const CONFIG: &str = include_str!("golden/v1.20.2-controlplane/config.yaml");
@@ -152,7 +154,7 @@ fn what_runs_from_the_image_is_rendered_for_the_image() {
     let files = |text: &str, image: Option<KubernetesVersion>| {
         let config = support::config(text);
         let config = match image {
-            Some(has) => config.on_image(has),
+            Some(has) => Pins::default().run(config, &has.into()),
             None => config,
         };
         let files = support::files(&config).into_iter();
@@ -272,5 +274,57 @@ fn dollar_signs_of_a_config_stay_what_they_are() {
     assert!(
         pod.contains("--oidc-username-prefix=a$$$$b$$(HOSTNAME)"),
         "{pod}"
+    );
+}
+
+#[test]
+fn an_older_minor_runs_from_its_folder_and_kube_proxy_from_its_nodes() {
+    let image = |kubernetes, etcd| {
+        Image::read(&format!(
+            "MACHINED_KUBERNETES={kubernetes}\nMACHINED_ETCD={etcd}\n"
+        ))
+        .unwrap()
+    };
+    let config = support::config(&config_text(35, "embedded"));
+    let pins = Pins::default().holding(
+        &Pins::default().run(config.clone(), &image("v1.35.3", "v3.6.1")),
+        (true, true),
+    );
+    let raise = Raise {
+        part: Part::ApiServer,
+        minor: 36,
+    };
+    let pins = pins.raised(raise, 35, (Version::default(), ""));
+    let config = pins.run(config, &image("v1.36.8 v1.35.3", "v3.7.4 v3.6.1"));
+    let files = support::files(&config);
+    for (file, words) in [
+        ("etcd.yaml", "- /usr/lib/etcd/v3.6/etcd\n"),
+        (
+            "kube-apiserver.yaml",
+            "- /usr/lib/kubernetes/bin/kube-apiserver\n",
+        ),
+        (
+            "kube-controller-manager.yaml",
+            "- /usr/lib/kubernetes/v1.35/kube-controller-manager\n",
+        ),
+        (
+            "kube-scheduler.yaml",
+            "- /usr/lib/kubernetes/v1.35/kube-scheduler\n",
+        ),
+        (
+            "kubeadm-flags.env",
+            "\nKUBELET_PROGRAMS=/usr/lib/kubernetes/v1.35\n",
+        ),
+    ] {
+        let text = files
+            .iter()
+            .find(|one| one.path.ends_with(file))
+            .unwrap()
+            .content
+            .expose();
+        assert!(text.contains(words), "{text}");
+    }
+    assert!(
+        format!("{:?}", support::objects(&config)).contains("/usr/lib/kubernetes/bin/kube-proxy")
     );
 }

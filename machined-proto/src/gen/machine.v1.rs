@@ -798,6 +798,58 @@ pub struct UpgradeResponse {
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetMinorsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetMinorsResponse {
+    /// Of Kubernetes 1, and of etcd 3, in this system.
+    #[prost(uint32, repeated, tag = "1")]
+    pub kubernetes: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "2")]
+    pub etcd: ::prost::alloc::vec::Vec<u32>,
+    /// Those that this machine has.
+    #[prost(message, repeated, tag = "3")]
+    pub parts: ::prost::alloc::vec::Vec<PartMinor>,
+    /// Why the last raise was taken back; empty where it was not.
+    #[prost(string, tag = "4")]
+    pub went_back: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartMinor {
+    /// "etcd", "api-server", "controllers" or "kubelet".
+    #[prost(string, tag = "1")]
+    pub part: ::prost::alloc::string::String,
+    /// What it is to run.
+    #[prost(uint32, tag = "2")]
+    pub desired: u32,
+    /// What it runs; 0 where it does not answer.
+    #[prost(uint32, tag = "3")]
+    pub answers: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaiseMinorRequest {
+    /// As in PartMinor.
+    #[prost(string, tag = "1")]
+    pub part: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub minor: u32,
+    #[prost(enumeration = "RaiseMode", tag = "3")]
+    pub mode: i32,
+    /// As for a reboot.
+    #[prost(uint32, tag = "4")]
+    pub drain_seconds: u32,
+    #[prost(uint32, tag = "5")]
+    pub budget_seconds: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaiseMinorResponse {
+    /// All that speaks against it. Nothing is done then.
+    #[prost(string, repeated, tag = "1")]
+    pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What has to end first; nothing is raised until it is asked again.
+    #[prost(string, tag = "2")]
+    pub waits: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StartRolloutRequest {
     #[prost(oneof = "start_rollout_request::Part", tags = "1, 2")]
@@ -815,7 +867,7 @@ pub mod start_rollout_request {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutOrder {
-    /// With dry_run: tell what speaks against it, or what it would be.
+    /// With dry_run: tell what speaks against it, or what it would be. Without a manifest: machines keep their version.
     #[prost(message, optional, tag = "1")]
     pub release: ::core::option::Option<UpgradeWish>,
     #[prost(message, optional, tag = "2")]
@@ -826,6 +878,11 @@ pub struct RolloutOrder {
     /// Also where this version has fallen back before.
     #[prost(bool, tag = "4")]
     pub retry: bool,
+    /// The minors that the cluster is raised to afterwards, such as "v1.37" and "3.7". Empty: it keeps them.
+    #[prost(string, tag = "5")]
+    pub kubernetes: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub etcd: ::prost::alloc::string::String,
 }
 /// Texts are as machinectl rollout start takes them. Numbers that are 0 have its defaults.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -922,6 +979,11 @@ pub struct Rollout {
     /// Nodes without an agent, each with its kubelet's version: it leaves them alone.
     #[prost(string, repeated, tag = "14")]
     pub others: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Where it raises minors: all steps, such as "etcd 3.7", and which of them "done", "next" and the machines' states are about, from 1.
+    #[prost(string, repeated, tag = "15")]
+    pub steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "16")]
+    pub step: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutMachine {
@@ -1211,6 +1273,41 @@ impl Intermediate {
             "INTERMEDIATE_OBSERVED" => Some(Self::Observed),
             "INTERMEDIATE_DESIRED" => Some(Self::Desired),
             "INTERMEDIATE_PLAN" => Some(Self::Plan),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RaiseMode {
+    Unspecified = 0,
+    /// Tell what config and cluster have against it, whichever system brings it and whatever lies in between.
+    Ask = 1,
+    /// Tell all that speaks against it now, and have etcd's data copied where that comes first.
+    Prepare = 2,
+    /// The same, and do it. For kubelet the machine is drained and restarted.
+    Raise = 3,
+}
+impl RaiseMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RAISE_MODE_UNSPECIFIED",
+            Self::Ask => "RAISE_MODE_ASK",
+            Self::Prepare => "RAISE_MODE_PREPARE",
+            Self::Raise => "RAISE_MODE_RAISE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RAISE_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RAISE_MODE_ASK" => Some(Self::Ask),
+            "RAISE_MODE_PREPARE" => Some(Self::Prepare),
+            "RAISE_MODE_RAISE" => Some(Self::Raise),
             _ => None,
         }
     }
@@ -2580,6 +2677,56 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Upgrade"));
             self.inner.unary(req, path, codec).await
         }
+        /// The minors of Kubernetes and etcd that this system has, and those that run.
+        pub async fn get_minors(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetMinorsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetMinorsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/GetMinors",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "GetMinors"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// One part of this machine goes to a later minor. It is a rollout's step: the order among machines is the caller's business.
+        pub async fn raise_minor(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RaiseMinorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaiseMinorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/RaiseMinor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "RaiseMinor"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn reboot(
             &mut self,
             request: impl tonic::IntoRequest<super::RebootRequest>,
@@ -3034,6 +3181,22 @@ pub mod machine_service_server {
             &self,
             request: tonic::Request<super::UpgradeRequest>,
         ) -> std::result::Result<tonic::Response<super::UpgradeResponse>, tonic::Status>;
+        /// The minors of Kubernetes and etcd that this system has, and those that run.
+        async fn get_minors(
+            &self,
+            request: tonic::Request<super::GetMinorsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetMinorsResponse>,
+            tonic::Status,
+        >;
+        /// One part of this machine goes to a later minor. It is a rollout's step: the order among machines is the caller's business.
+        async fn raise_minor(
+            &self,
+            request: tonic::Request<super::RaiseMinorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RaiseMinorResponse>,
+            tonic::Status,
+        >;
         async fn reboot(
             &self,
             request: tonic::Request<super::RebootRequest>,
@@ -4523,6 +4686,96 @@ pub mod machine_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpgradeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.MachineService/GetMinors" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetMinorsSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::GetMinorsRequest>
+                    for GetMinorsSvc<T> {
+                        type Response = super::GetMinorsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetMinorsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::get_minors(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetMinorsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.MachineService/RaiseMinor" => {
+                    #[allow(non_camel_case_types)]
+                    struct RaiseMinorSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::RaiseMinorRequest>
+                    for RaiseMinorSvc<T> {
+                        type Response = super::RaiseMinorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RaiseMinorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::raise_minor(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RaiseMinorSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,5 +1,6 @@
 //! What a document of the right shape must also say to be valid.
 
+mod apis;
 mod args;
 mod backup;
 mod cluster;
@@ -40,6 +41,7 @@ mod values;
 mod virtual_ip;
 mod volumes;
 
+pub use apis::{RemovedApi, removed_apis};
 pub use args::is_owned;
 pub(crate) use backup::POST_QUANTUM;
 pub use cluster::is_start_timeout;

@@ -26,7 +26,8 @@ impl KubernetesVersion {
     };
 
     /// Of a minor alone, such as `v1.37`: the newest patch that this build knows of it.
-    pub(crate) fn of_minor(text: &str) -> Option<Self> {
+    #[must_use]
+    pub fn of_minor(text: &str) -> Option<Self> {
         let minor = text.strip_prefix("v1.")?;
         if minor.is_empty() || !minor.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;

@@ -88,6 +88,7 @@ const ALL: &[Examples] = &[
     ("rollout start", &[
         "machinectl rollout start machined-1.2.0.release --dry-run",
         "machinectl rollout start machined-1.2.0.release --max-unavailable 10% --canary 1h",
+        "machinectl rollout start machined-1.2.0.release --kubernetes v1.37",
     ]),
     ("rollout status", &["machinectl rollout status", "machinectl rollout status --wait"]),
     ("rollout pause", &["machinectl rollout pause"]),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
+use machine_plan::minors::Part;
 use machine_plan::rollout::{Bound, Gate, Hours};
 
 use super::Output;
@@ -54,11 +55,17 @@ pub struct Follow {
 /// `rollout start`.
 #[derive(Debug, Args)]
 pub struct StartRolloutArgs {
-    /// The release: a file, or its URL.
-    #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath)]
-    pub release: PathBuf,
+    /// The release: a file, or its URL. Without one, machines keep their version and only minors are raised.
+    #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath, required_unless_present_any = ["kubernetes", "etcd"])]
+    pub release: Option<PathBuf>,
+    /// Then raise Kubernetes to this minor, such as v1.37, through all in between. It does not go back.
+    #[arg(long, value_name = "MINOR", value_parser = |text: &str| minor(Part::ApiServer, text))]
+    pub kubernetes: Option<String>,
+    /// Then raise etcd to this minor, such as 3.7, after a copy of its data. It does not go back.
+    #[arg(long, value_name = "MINOR", value_parser = |text: &str| minor(Part::Etcd, text))]
+    pub etcd: Option<String>,
     /// The file's SHA-256, as whoever offers the release tells it. A URL needs it.
-    #[arg(long, value_name = "SHA256")]
+    #[arg(long, value_name = "SHA256", requires = "release")]
     pub digest: Option<String>,
     /// Say what speaks against it, or who would go in which order, and do nothing.
     #[arg(long, conflicts_with = "wait")]
@@ -100,4 +107,8 @@ pub struct StartRolloutArgs {
     /// Whether to wait for its end.
     #[command(flatten)]
     pub follow: Follow,
+}
+
+fn minor(part: Part, text: &str) -> Result<String, String> {
+    part.minor(text).map(|minor| part.version(minor))
 }

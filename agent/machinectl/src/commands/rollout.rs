@@ -173,6 +173,9 @@ impl Cluster {
                     }
                     Err(failure) => return Err(failure),
                 }
+                if let Some(step) = shown::step(&rollout) {
+                    progress.tell("step", &step);
+                }
                 for one in &rollout.machines {
                     progress.tell(&one.name, &shown::said(&one.state, &one.message));
                 }
@@ -203,14 +206,16 @@ impl Cluster {
     }
 }
 
-fn order(args: &StartRolloutArgs, release: &Release) -> RolloutOrder {
+fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
     // Less than a second would be none, which is the machine's own choice.
     let seconds =
         |time: Duration| u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
     RolloutOrder {
         release: Some(UpgradeWish {
             dry_run: args.dry_run,
-            ..release.wish.clone()
+            ..release
+                .map(|release| release.wish.clone())
+                .unwrap_or_default()
         }),
         options: Some(RolloutOptions {
             max_unavailable: args.max_unavailable.to_string(),
@@ -225,18 +230,28 @@ fn order(args: &StartRolloutArgs, release: &Release) -> RolloutOrder {
         }),
         except: args.except.clone(),
         retry: args.retry,
+        kubernetes: args.kubernetes.clone().unwrap_or_default(),
+        etcd: args.etcd.clone().unwrap_or_default(),
     }
 }
 
 async fn start(cluster: &mut Cluster, args: &StartRolloutArgs) -> Result<Rollout, Failure> {
-    let release = Release::open(&args.release, args.digest.as_deref())?;
+    let release = args
+        .release
+        .as_ref()
+        .map(|file| Release::open(file, args.digest.as_deref()))
+        .transpose()?;
+    let release = release.as_ref();
     let last = cluster
-        .ask(async |link| give(link, order(args, &release), &release).await)
+        .ask(async |link| give(link, order(args, release), release).await)
         .await?;
     let Some(rollout) = last.rollout else {
         let message = format!(
-            "nothing was done, for version {} cannot be rolled out:\n  {}",
-            release.version,
+            "nothing was done, for {}:\n  {}",
+            release.map_or_else(
+                || "the cluster cannot be raised".to_owned(),
+                |release| format!("version {} cannot be rolled out", release.version)
+            ),
             last.refused.join("\n  ")
         );
         return Err(Failure::refused(crate::name::told(message))
@@ -248,7 +263,8 @@ async fn start(cluster: &mut Cluster, args: &StartRolloutArgs) -> Result<Rollout
         );
     } else if !args.dry_run {
         crate::tell!(
-            "the cluster has the release, and goes on by itself: machinectl rollout status"
+            "the cluster has the {}, and goes on by itself: machinectl rollout status",
+            release.map_or("order", |_| "release")
         );
     }
     Ok(rollout)
@@ -258,15 +274,19 @@ async fn start(cluster: &mut Cluster, args: &StartRolloutArgs) -> Result<Rollout
 async fn give(
     link: &Link,
     order: RolloutOrder,
-    release: &Release,
+    release: Option<&Release>,
 ) -> Result<StartRolloutResponse, Failure> {
     let (verb, mut progress) = ("rollout start", Progress::new(link.target().label()));
-    let parts = release.stream()?.map(move |sent| StartRolloutRequest {
-        part: sent.part.map(|part| match part {
-            Sent::Wish(_) => Part::Order(order.clone()),
-            Sent::Blob(blob) => Part::Blob(blob),
-        }),
+    let blobs = release.map(Release::stream).transpose()?;
+    let blobs = futures_util::StreamExt::flatten(tokio_stream::iter(blobs)).filter_map(|sent| {
+        match sent.part? {
+            Sent::Wish(_) => None,
+            Sent::Blob(blob) => Some(Part::Blob(blob)),
+        }
     });
+    let parts = tokio_stream::once(Part::Order(order))
+        .chain(blobs)
+        .map(|part| StartRolloutRequest { part: Some(part) });
     let mut answers = link
         .call(verb, link.rollouts().start_rollout(parts))
         .await?;

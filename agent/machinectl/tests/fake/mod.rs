@@ -764,6 +764,14 @@ impl MachineService for Fake {
             ..Default::default()
         }])
     }
+    async fn get_minors(&self, _: Request<GetMinorsRequest>) -> Answer<GetMinorsResponse> {
+        Err(Status::unimplemented("control planes ask for this"))
+    }
+
+    async fn raise_minor(&self, _: Request<RaiseMinorRequest>) -> Answer<RaiseMinorResponse> {
+        Err(Status::unimplemented("control planes ask for this"))
+    }
+
     async fn upgrade(&self, request: Request<UpgradeRequest>) -> Answer<UpgradeResponse> {
         let UpgradeRequest { version, force, .. } = request.into_inner();
         self.goes_down(force)?;

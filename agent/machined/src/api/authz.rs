@@ -89,6 +89,7 @@ const TABLE: &[(&str, Access)] = &[
     ("/machine.v1.MachineService/EtcdMembers", READER),
     ("/machine.v1.MachineService/EtcdStatus", READER),
     ("/machine.v1.MachineService/EtcdBackups", READER),
+    ("/machine.v1.MachineService/GetMinors", READER),
     ("/machine.v1.RolloutService/GetRollout", READER),
     ("/metrics", READER),
     ("/metrics/etcd", READER),

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::{NodeControl, convert, document};
 use forgotten::no_key_that_is_needed;
-use same::{same_authorities, same_etcd, same_keys, same_machine};
+use same::{same_authorities, same_etcd, same_keys, same_kubernetes, same_machine};
 
 /// Seconds of a try that names none, and at most.
 const TRY: (u32, u32) = (300, 86_400);
@@ -96,11 +96,14 @@ fn accept(
         same_machine(&current.bundle, &new.bundle)?;
         same_authorities(&current.bundle, &new.bundle)?;
         if new.mode != Mode::Staged {
-            document::fits_image(&new.bundle.config)?;
+            document::fits_image(ledger.misfit(&new.bundle.config))?;
         }
         let tried = matches!(new.mode, Mode::Try { .. });
         same_keys(&current.bundle, &new.bundle, tried)?;
-        same_etcd(&current.bundle, &new.bundle, tried)?;
+        let mut runs = new.bundle.clone();
+        runs.config = ledger.as_run(runs.config);
+        same_etcd(&current.bundle, &runs, tried)?;
+        same_kubernetes(ledger, &current.bundle.config, (&runs.config, &new.text))?;
     }
     let diff = diff(current.as_deref(), &new);
     let changed = current.as_ref().is_none_or(|c| c.text.expose() != new.text);
@@ -285,7 +288,12 @@ pub(super) fn rollback(
         same_authorities(&current.bundle, &old.bundle)?;
         same_keys(&current.bundle, &old.bundle, false)?;
         same_etcd(&current.bundle, &old.bundle, false)?;
-        document::fits_image(&old.bundle.config)?;
+        document::fits_image(ledger.misfit(&old.bundle.config))?;
+        same_kubernetes(
+            ledger,
+            &current.bundle.config,
+            (&old.bundle.config, old.text.expose()),
+        )?;
     }
     let expected = (request.expected_generation > 0).then_some(request.expected_generation);
     ledger

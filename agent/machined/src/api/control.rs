@@ -11,6 +11,7 @@ use machine_node::release::{self, System};
 use machine_plan::etcd_health::EtcdSeen;
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
 use machine_plan::membership::{Member, MemberId};
+use machine_plan::minors::Part;
 use machine_plan::recovery::Survey;
 use machine_plan::reset::Storage;
 use machine_plan::snapshot::Encrypted;
@@ -109,6 +110,18 @@ pub trait Versions: Send + Sync {
     fn write_release(&self) -> BoxStream<'static, Result<release::Progress, String>>;
 }
 
+/// What raising a minor needs.
+pub trait Raises: Send + Sync {
+    /// The minor that a part of this machine runs with, where it answers.
+    fn answers(&self, part: Part) -> BoxFuture<'_, Option<u16>>;
+    /// That of the API server at the cluster's endpoint.
+    fn cluster_minor(&self) -> BoxFuture<'_, Option<u16>>;
+    /// What the cluster has against its API servers going from one minor to another.
+    fn objections(&self, from: u16, to: u16) -> BoxFuture<'_, Result<Vec<String>, String>>;
+    /// Whether a copy of etcd's data was just taken here, or why that has failed; without one it is begun. The outer error: not now.
+    fn has_fresh_copy(&self) -> BoxFuture<'_, Result<Result<bool, String>, String>>;
+}
+
 /// What a reset needs beyond its order.
 pub trait Resets: Send + Sync {
     /// This machine's disks.
@@ -118,6 +131,12 @@ pub trait Resets: Send + Sync {
 }
 
 /// All of it.
-pub trait NodeControl: Units + Power + Members + EtcdData + Tokens + Versions + Resets {}
+pub trait NodeControl:
+    Units + Power + Members + EtcdData + Tokens + Versions + Raises + Resets
+{
+}
 
-impl<T: Units + Power + Members + EtcdData + Tokens + Versions + Resets> NodeControl for T {}
+impl<T: Units + Power + Members + EtcdData + Tokens + Versions + Raises + Resets> NodeControl
+    for T
+{
+}

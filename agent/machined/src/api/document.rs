@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use machine_config::{Bundle, MachineConfig};
-use machine_node::image::{self, Misfit};
+use machine_config::Bundle;
+use machine_plan::minors::Misfit;
 use tonic::Status;
 
 use super::convert;
@@ -54,10 +54,9 @@ pub(super) fn reachable(bundle: &Bundle, now: SystemTime) -> Result<(), Status> 
     Err(convert::conflict("machineIdentity", why.into(), hint))
 }
 
-/// Refuses a Kubernetes that this system's image cannot run. What is staged may be for another image, which the
+/// Refuses a Kubernetes that this machine would not run. What is staged may be for another image, which the
 /// next boot brings.
-pub(super) fn fits_image(config: &MachineConfig) -> Result<(), Status> {
-    let misfit = image::kubernetes().and_then(|has| image::misfit(config, has));
+pub(super) fn fits_image(misfit: Option<Misfit>) -> Result<(), Status> {
     misfit.map_or(Ok(()), |Misfit { why, instead }| {
         let hint =
             format!("say {instead}; for a machine that boots another image next: --mode staged");

@@ -287,7 +287,10 @@ pub async fn first_config(found: Found) -> anyhow::Result<Acceptance> {
 async fn read_first(document: Vec<u8>) -> Result<(String, Bundle), Status> {
     let (text, bundle) = document::read(document).await?;
     document::reachable(&bundle, SystemTime::now())?;
-    document::fits_image(&bundle.config)?;
+    document::fits_image(
+        machine_node::image::own()
+            .and_then(|image| machine_plan::minors::Pins::default().misfit(&bundle.config, &image)),
+    )?;
     Ok((text, bundle))
 }
 

@@ -59,8 +59,16 @@ pub(crate) async fn served() -> Served {
 
 /// The same with a program in the place of `journalctl`.
 pub(crate) async fn served_with(journal: std::path::PathBuf) -> Served {
+    served_of(journal, configured).await
+}
+
+/// The same with the ledger that is made in a folder.
+pub(crate) async fn served_of(
+    journal: std::path::PathBuf,
+    ledger: impl FnOnce(&std::path::Path) -> Arc<Ledger>,
+) -> Served {
     let directory = tempfile::tempdir().unwrap();
-    let (ledger, board) = (configured(directory.path()), Arc::new(Board::default()));
+    let (ledger, board) = (ledger(directory.path()), Arc::new(Board::default()));
     let control = Arc::new(FakeNodeControl::default());
     let audit = Audit::new(&directory.path().join("audit.log"), Arc::clone(&board));
     let orders = Orders::new(

@@ -2,6 +2,7 @@
 
 mod issue;
 mod member;
+mod minors;
 mod power;
 mod reset;
 mod routes;
@@ -416,6 +417,26 @@ impl MachineService for Machine {
         let peer = peer_of(&request)?;
         let order = self.start_other(&peer, request.into_inner()).await?;
         Ok(Response::new(v1::UpgradeResponse { order }))
+    }
+
+    async fn get_minors(
+        &self,
+        _: Request<v1::GetMinorsRequest>,
+    ) -> RpcResult<v1::GetMinorsResponse> {
+        Ok(Response::new(self.minors().await))
+    }
+
+    async fn raise_minor(
+        &self,
+        request: Request<v1::RaiseMinorRequest>,
+    ) -> RpcResult<v1::RaiseMinorResponse> {
+        let (this, peer) = (self.clone(), peer_of(&request)?);
+        complete(async move {
+            this.raise(&peer, request.into_inner())
+                .await
+                .map(Response::new)
+        })
+        .await
     }
 
     async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::RebootResponse> {

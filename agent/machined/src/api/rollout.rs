@@ -7,7 +7,7 @@ use futures_util::stream::BoxStream;
 use machine_node::time::now_ms;
 use machine_plan::digest::digest;
 use machine_plan::release::Manifest;
-use machine_plan::rollout::{Order, Steer};
+use machine_plan::rollout::{Goal, Order, Steer};
 use machined_proto::v1;
 use machined_proto::v1::rollout_service_server::RolloutService;
 use machined_proto::v1::start_rollout_request::Part;
@@ -65,10 +65,26 @@ impl RolloutService for Rollouts {
             return Err(Status::invalid_argument("the first message is the order"));
         };
         let head = given.release.unwrap_or_default();
-        let manifest = Manifest::read(&head.manifest).map_err(Status::failed_precondition)?;
+        let minors =
+            messages::goal(&given.kubernetes, &given.etcd).map_err(Status::invalid_argument)?;
+        let manifest = match head.manifest.is_empty() && minors.ends().next().is_some() {
+            true => None,
+            false => Some(Manifest::read(&head.manifest).map_err(Status::failed_precondition)?),
+        };
+        let version = manifest.as_ref().map_or_else(
+            || parts.control.system().running,
+            |manifest| manifest.version,
+        );
         let order = Order {
-            version: manifest.version,
-            digest: digest(&head.manifest),
+            version,
+            digest: manifest
+                .as_ref()
+                .map(|_| digest(&head.manifest))
+                .unwrap_or_default(),
+            goal: Goal {
+                release: manifest.as_ref().map(Manifest::has),
+                ..minors
+            },
             by: peer.by(),
             ordered_ms: now_ms(),
             options: messages::options(&given.options.unwrap_or_default())
@@ -82,7 +98,7 @@ impl RolloutService for Rollouts {
         });
         let (tell, answers) = mpsc::channel(16);
         tokio::spawn(async move {
-            let record = Record::new(&peer, "StartRollout").object(manifest.version.to_string());
+            let record = Record::new(&peer, "StartRollout").object(version.to_string());
             // Whoever does not keep up misses a line.
             let step = |step: &str, percent| {
                 drop(tell.try_send(Ok(v1::StartRolloutResponse {
@@ -91,8 +107,12 @@ impl RolloutService for Rollouts {
                     ..Default::default()
                 })))
             };
-            let started =
-                Box::pin(parts.rollouts.start((order, &manifest, &head), blobs, step)).await;
+            let started = Box::pin(parts.rollouts.start(
+                (order, manifest.as_ref(), &head),
+                blobs,
+                step,
+            ))
+            .await;
             let record = match &started {
                 Ok(Started::Refused(whys)) => record.refused(&Status::failed_precondition(
                     whys.first().cloned().unwrap_or_default(),

@@ -1,6 +1,7 @@
 //! The configured machine's API over real TLS.
 
 mod bounds;
+mod minors;
 mod power;
 mod upgrade;
 

@@ -3,18 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use machine_node::kube::KubeClient;
 use machine_node::rollout::record::{self, RecordError};
-use machine_node::rollout::{Machines, cluster};
+use machine_node::rollout::{Kept, Machines, Release, cluster};
 use machine_node::time::now_ms;
-use machine_plan::rollout::{Answer, Effect, Listing, Rollout, Seen, step};
+use machine_plan::minors::Raise;
+use machine_plan::rollout::{Answer, Effect, Listing, Machine, Rollout, Seen, Step, step};
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Rollouts;
 
 /// Between two lists of all nodes.
 const LISTED: Duration = Duration::from_secs(60);
+
+/// For the list of nodes, and for the gates: a look has to end well within the time after which another would lead.
+const ASKED: Duration = Duration::from_secs(15);
 
 /// Before a machine that did not get the release is given it again. It may be writing what another leader gave it.
 const AGAIN: Duration = Duration::from_secs(60);
@@ -66,15 +72,20 @@ impl Term {
                 task.await.unwrap_or_else(|e| Answer::NotNow(e.to_string())),
             );
         }
-        let listing = self.list(client, machines, before).await;
         let asked = before.to_ask(self.looks).into_iter();
-        let reports =
-            join_all(asked.map(async |one| (one.name.clone(), machines.report(one).await))).await;
+        let reports = join_all(asked.map(async |one| {
+            (
+                one.name.clone(),
+                machines.report(one, !before.steps.is_empty()).await,
+            )
+        }));
+        let (listing, reports) =
+            tokio::join!(timeout(ASKED, self.list(client, machines, before)), reports);
         let (release, now) = (rollouts.kept.open(&before.digest), Instant::now());
         let mut seen = Seen {
             now: now_ms() / 1000,
             passed: self.looked.map_or(Duration::ZERO, |looked| now - looked),
-            listing,
+            listing: listing.ok().flatten(),
             answers: self.answers.clone(),
             reports: reports.into_iter().collect(),
             preparing: self.preparing.keys().cloned().collect(),
@@ -85,7 +96,14 @@ impl Term {
         };
         let mut next = step(before, &seen);
         if next.asks_gates {
-            seen.gates = Some(cluster::gates(client, &before.options.gates).await);
+            let gates = timeout(ASKED, cluster::gates(client, &before.options.gates)).await;
+            let late = || {
+                Err(format!(
+                    "its gates were not read within {} s: name fewer objects",
+                    ASKED.as_secs()
+                ))
+            };
+            seen.gates = Some(gates.unwrap_or_else(|_| late()));
             next = step(before, &seen);
         }
         next.rollout.looked_ms = now_ms();
@@ -94,9 +112,20 @@ impl Term {
         self.listed = seen.listing.map(|_| now).or(self.listed);
         self.answers.clear();
 
+        tell(rollouts, before, &next.rollout);
+        let release = release.map(|release| (rollouts.kept.clone(), release));
+        self.carry_out(machines, &next, release).await;
+        Ok(())
+    }
+
+    async fn carry_out(
+        &mut self,
+        machines: &Machines,
+        next: &Step,
+        release: Option<(Kept, Release)>,
+    ) {
         let (rollout, mut orders) = (&next.rollout, Vec::new());
-        tell(rollouts, before, rollout);
-        for effect in next.effects {
+        for effect in &next.effects {
             let Some(machine) = rollout
                 .machines
                 .iter()
@@ -104,46 +133,37 @@ impl Term {
             else {
                 continue;
             };
-            if let (Effect::Prepare { generation, .. }, Some(release)) = (&effect, release.clone())
-            {
-                let (machines, machine, kept, generation) = (
-                    machines.clone(),
-                    machine.clone(),
-                    rollouts.kept.clone(),
-                    *generation,
-                );
-                let task = tokio::spawn(async move {
-                    let answer = machines
-                        .prepare(&machine, (&kept, release), generation)
-                        .await;
-                    if matches!(answer, Answer::NotNow(_)) {
-                        tokio::time::sleep(AGAIN).await;
-                    }
-                    answer
-                });
-                self.preparing
-                    .insert(effect.machine().to_owned(), AbortOnDropHandle::new(task));
-            }
-            orders.push(async move {
-                match effect {
-                    Effect::Upgrade { machine: name } => {
-                        Some((name, machines.upgrade(machine, rollout).await))
-                    }
-                    Effect::CallOff {
-                        machine: name,
-                        order,
-                    } => machines
-                        .call_off(machine, order)
-                        .await
-                        .err()
-                        .map(|why| (name, Answer::NotNow(why))),
-                    Effect::Prepare { .. } => None,
+            let raise = rollout.raise_of(machine);
+            let order = match (effect, raise) {
+                (Effect::Prepare { generation, .. }, _) => {
+                    let task = prepare(
+                        machines.clone(),
+                        machine.clone(),
+                        (raise, release.clone()),
+                        *generation,
+                    );
+                    self.preparing.insert(
+                        machine.name.clone(),
+                        AbortOnDropHandle::new(tokio::spawn(task)),
+                    );
+                    continue;
                 }
-            });
+                (Effect::Upgrade { .. }, Some(raise)) => machines
+                    .raise(machine, raise, &rollout.options)
+                    .map(Some)
+                    .boxed(),
+                (Effect::Upgrade { .. }, None) => {
+                    machines.upgrade(machine, rollout).map(Some).boxed()
+                }
+                (Effect::CallOff { order, .. }, _) => machines
+                    .call_off(machine, order.clone())
+                    .map(|done| done.err().map(Answer::NotNow))
+                    .boxed(),
+            };
+            orders.push(order.map(|answer| Some((machine.name.clone(), answer?))));
         }
         self.answers
             .extend(join_all(orders).await.into_iter().flatten());
-        Ok(())
     }
 
     /// Where it is due, and to be had: the machines that are known go on without.
@@ -161,6 +181,27 @@ impl Term {
             .inspect_err(|why| tracing::warn!("rollout: {why}"))
             .ok()
     }
+}
+
+async fn prepare(
+    machines: Machines,
+    machine: Machine,
+    what: (Option<Raise>, Option<(Kept, Release)>),
+    generation: u64,
+) -> Answer {
+    let answer = match what {
+        (Some(raise), _) => machines.prepare_raise(&machine, raise, generation).await,
+        (None, Some((kept, release))) => {
+            machines
+                .prepare(&machine, (&kept, release), generation)
+                .await
+        }
+        (None, None) => Answer::NotNow("the release is not here".to_owned()),
+    };
+    if matches!(answer, Answer::NotNow(_)) {
+        tokio::time::sleep(AGAIN).await;
+    }
+    answer
 }
 
 /// What is new becomes events.
@@ -187,6 +228,12 @@ fn tell(rollouts: &Rollouts, before: &Rollout, now: &Rollout) {
             format!("rollout to {}", one.name),
             said(one.state.word(), &one.note),
         );
+    }
+    let (steps, at) = now.route();
+    if let Some(step) = steps.get(at).filter(|_| at != before.route().1) {
+        rollouts
+            .board
+            .emit("upgrade", "rollout", format!("goes on to {step}"));
     }
     if now.phase != before.phase {
         rollouts

@@ -93,84 +93,76 @@ impl Rollouts {
         rollout
     }
 
-    /// Asks every machine about the release, keeps it, and writes the record. `tell` hears steps, and how much of it has come.
+    /// Asks every machine about the order, keeps its release if it has one, and writes the record. `tell` hears steps, and how much of the
+    /// release has come.
     pub async fn start(
         &self,
-        (order, manifest, head): (Order, &Manifest, &UpgradeWish),
+        (order, manifest, head): (Order, Option<&Manifest>, &UpgradeWish),
         blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
         tell: impl Fn(&str, u32),
     ) -> Result<Started, Status> {
         let (entry, client) = self.control_plane()?;
-        let mut before = record::read(&client).await.map_err(status)?;
-        let same = |one: &&Rollout| one.digest == order.digest && !one.phase.is_over();
-        let open = before
-            .as_ref()
-            .map(|stored| &stored.rollout)
-            .filter(same)
-            .cloned();
-        let own = entry.bundle.config.hostname().as_str();
-        let mut refused = Vec::new();
-        let started = match open {
+        let before = record::read(&client).await.map_err(status)?;
+        let last = before.as_ref().map(|stored| &stored.rollout);
+        let open = last
+            .filter(|one| manifest.is_some() && one.digest == order.digest && !one.phase.is_over());
+        let (started, mut refused) = match open.cloned() {
             Some(open) if head.dry_run || self.kept.open(&open.digest).is_some() => {
                 return Ok(Started::Open(open));
             }
-            Some(open) => Ok(Started::Open(open)),
+            Some(open) => (Some(Started::Open(open)), Vec::new()),
             None => {
                 tell("asking the machines", 0);
-                let machines = Machines::new(&entry).map_err(Status::failed_precondition)?;
-                let listing = cluster::list(&client, machines.of_etcd(&[]).await)
-                    .await
-                    .map_err(Status::unavailable)?;
-                let asked = listing.machines.iter().map(async |one| {
-                    (
-                        one.name.clone(),
-                        machines
-                            .judge((&one.name, one.role, one.address), head, order.version)
-                            .await,
-                    )
-                });
-                let asked = stream::iter(asked.collect::<Vec<_>>())
-                    .buffer_unordered(AT_ONCE)
-                    .collect()
-                    .await;
-                for gate in &order.options.gates {
-                    refused.extend(cluster::closed(&client, gate).await.err());
-                }
-                let before = before.as_ref().map(|stored| &stored.rollout);
-                Rollout::begin(order, own, before, (&listing, &asked)).map(Started::New)
+                let (rollout, refused) = Box::pin(judged(
+                    (&entry, &client),
+                    order,
+                    manifest.map(|_| head),
+                    last,
+                ))
+                .await?;
+                (rollout.map(Started::New), refused)
             }
         };
         let changing = tokio::time::timeout(RECEIVING, self.kept.wait()).await;
         let changing = changing.map_err(|_| {
             Status::unavailable("a release is being received here: ask again when it is done")
         })?;
-        refused.extend(
-            changing
-                .no_room(manifest)
-                .map(|why| format!("{own}: to keep the release for the others {why}")),
+        let (own, no_room) = (
+            entry.bundle.config.hostname(),
+            manifest.and_then(|manifest| changing.no_room(manifest)),
         );
-        let started = match started {
-            Ok(started) if refused.is_empty() => started,
-            Ok(_) => return Ok(Started::Refused(refused)),
-            Err(more) => return Ok(Started::Refused([more, refused].concat())),
+        refused
+            .extend(no_room.map(|why| format!("{own}: to keep the release for the others {why}")));
+        let Some(started) = started.filter(|_| refused.is_empty()) else {
+            return Ok(Started::Refused(refused));
         };
         if head.dry_run {
             return Ok(started);
         }
-        changing
-            .receive(head, blobs, |percent| tell("receiving", percent))
-            .await?;
+        if manifest.is_some() {
+            changing
+                .receive(head, blobs, |percent| tell("receiving", percent))
+                .await?;
+        }
         self.wake.wake();
-        let Started::New(rollout) = started else {
-            return Ok(started);
-        };
+        match started {
+            Started::New(rollout) => self.write_new(&client, rollout, before).await,
+            open => Ok(open),
+        }
+    }
 
+    async fn write_new(
+        &self,
+        client: &KubeClient,
+        rollout: Rollout,
+        mut before: Option<Stored>,
+    ) -> Result<Started, Status> {
         // One that only waits for machines that are off is written by its leader all the while.
         let ordered =
             |stored: &Option<Stored>| stored.as_ref().map(|stored| stored.rollout.ordered_ms);
         for _ in 0..WRITES {
             match record::write(
-                &client,
+                client,
                 &rollout,
                 before.as_ref().map(|stored| stored.revision.as_str()),
             )
@@ -183,7 +175,7 @@ impl Rollouts {
                         .map_err(status);
                 }
             }
-            let now = record::read(&client).await.map_err(status)?;
+            let now = record::read(client).await.map_err(status)?;
             if let Some(why) = now.as_ref().and_then(|now| now.rollout.stands()) {
                 return Ok(Started::Refused(vec![why]));
             }
@@ -194,4 +186,45 @@ impl Rollouts {
         }
         Err(status(RecordError::Changed))
     }
+}
+
+/// The record that an order would be, and all that speaks against it.
+async fn judged(
+    (entry, client): (&Arc<Entry>, &KubeClient),
+    order: Order,
+    head: Option<&UpgradeWish>,
+    before: Option<&Rollout>,
+) -> Result<(Option<Rollout>, Vec<String>), Status> {
+    let machines = Machines::new(entry).map_err(Status::failed_precondition)?;
+    let listing = cluster::list(client, machines.of_etcd(&[]).await)
+        .await
+        .map_err(Status::unavailable)?;
+    let release = head.map(|head| (head, order.version));
+    let asked = listing.machines.iter().map(async |one| {
+        (
+            one.name.clone(),
+            machines
+                .judge((&one.name, one.role, one.address), release, &order.goal)
+                .await,
+        )
+    });
+    let asked = stream::iter(asked.collect::<Vec<_>>())
+        .buffer_unordered(AT_ONCE)
+        .collect()
+        .await;
+    let mut refused = Vec::new();
+    for gate in &order.options.gates {
+        refused.extend(cluster::closed(client, gate).await.err());
+    }
+    Ok(
+        match Rollout::begin(
+            order,
+            entry.bundle.config.hostname().as_str(),
+            before,
+            (&listing, &asked),
+        ) {
+            Ok(rollout) => (Some(rollout), refused),
+            Err(more) => (None, [more, refused].concat()),
+        },
+    )
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use machine_config::MachineConfig;
 use machine_node::conditions::{Condition, Kind};
-use machine_node::image::Misfit;
 use machine_plan::desired::ETCD;
 use machine_plan::etcd_health::NOSPACE;
+use machine_plan::minors::Misfit;
 use machine_plan::observed::{Observed, Probe, Room, SlowWrites};
 use machine_plan::recovery::named;
 use machine_plan::render::place_of;

@@ -149,7 +149,7 @@ fn rules_that_are_not_loaded_have_a_name_of_their_own() {
 
 #[test]
 fn a_config_for_another_image_says_what_to_write() {
-    let misfit = machine_node::image::Misfit {
+    let misfit = machine_plan::minors::Misfit {
         why: "v1.36.8 does not fit this system's image, which has Kubernetes v1.37.3".to_owned(),
         instead: "v1.37.3".to_owned(),
     };

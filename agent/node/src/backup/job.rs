@@ -27,6 +27,9 @@ pub struct Work {
 /// What API servers begin their keys with, unless they are told otherwise.
 const PREFIX: &str = "/registry";
 
+/// As many as a rollout over two minors of Kubernetes and one of etcd takes.
+const KEPT: usize = 3;
+
 /// One run.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Job {
@@ -48,18 +51,21 @@ pub struct Job {
     pub first_key: String,
     /// Where copies are sent.
     pub store: Option<Store>,
+    /// Where the member's `etcd` and `etcdutl` are, unless they are the image's newest.
+    #[serde(default)]
+    pub programs: Option<String>,
 }
 
 impl Job {
-    /// What a config asks for. `proxy`: by whom a host is reached.
+    /// What a config asks for; of one that asks for none, a few are kept here. `proxy`: by whom a host is reached.
     pub fn new(
         config: &MachineConfig,
         secrets: Option<&ClusterSecrets>,
         (member, address): (MemberId, IpAddr),
         over: Option<i64>,
         proxy: impl Fn(&str) -> Option<Secret>,
-    ) -> Option<Self> {
-        let wish = config.etcd_backup()?;
+    ) -> Self {
+        let wish = config.etcd_backup();
         let mut args = config.api_server().extra_args.iter().rev();
         let prefix = args.find(|arg| arg.name == "etcd-prefix");
         let prefix = prefix.map_or(PREFIX, |arg| arg.value.trim_end_matches('/'));
@@ -78,17 +84,18 @@ impl Job {
                 proxy: proxy(&store.endpoint),
             })
         };
-        Some(Self {
+        Self {
             began: crate::boot::uptime().as_secs(),
             member,
             machine: config.hostname().to_string(),
             address,
             peer_url: machine_plan::render::etcd_peer_url(address),
             over,
-            keep: wish.keep,
+            keep: wish.map_or(KEPT, |wish| wish.keep),
             first_key: format!("/{}/namespaces/kube-system", prefix.trim_start_matches('/')),
-            store: wish.store.as_ref().and_then(store),
-        })
+            store: wish.and_then(|wish| wish.store.as_ref()).and_then(store),
+            programs: machine_plan::render::older_etcd(config),
+        }
     }
 
     /// For the program that does it: it holds the storage's key.

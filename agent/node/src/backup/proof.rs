@@ -24,8 +24,8 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Where nobody listens: it has no peers.
 const NOWHERE: &str = "http://localhost:1";
 
-/// The files' names in its folder, which it is started in: a socket's path has 107 bytes at most.
-const CLIENTS: &str = "clients.sock";
+/// The files' names in its folder, which it is started in: a socket's path has 107 bytes at most. etcd 3.6 wants a port in it.
+const CLIENTS: &str = "clients.sock:0";
 const LOG: &str = "log";
 
 /// What was read.

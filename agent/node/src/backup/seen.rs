@@ -17,6 +17,12 @@ use crate::{Node, NodeError, facts, files};
 /// For so long after its start a unit may not have begun.
 const BEGINS: Duration = Duration::from_secs(10);
 
+/// For so long a copy will do before a minor is raised.
+const FRESH: Duration = Duration::from_secs(900);
+
+/// For so long after one has failed, no other is taken for that.
+const FAILED: Duration = Duration::from_secs(30);
+
 impl Node {
     /// What there is to see. `sends`: whether the config has storage for them. What was wrong with that of another config is
     /// over.
@@ -52,6 +58,31 @@ impl Node {
         runs
     }
 
+    /// Whether there is a proven copy here that was taken just now; if not, one is on its way. The error is why the last one failed.
+    pub async fn has_fresh_copy(&self, entry: &Entry, member: MemberId) -> Result<bool, String> {
+        let within = |time: Duration, since: i64| {
+            u64::try_from(now_ms() / 1000 - since).is_ok_and(|age| age < time.as_secs())
+        };
+        let last = self.runs(&TAKES).await.last;
+        let copies = Folder::default().list().unwrap_or_default();
+        if copies.iter().any(|one| within(FRESH, one.proven)) {
+            return Ok(true);
+        }
+        match last.map(|run| run.ended) {
+            Some(None) => Ok(false),
+            Some(Some(RunEnd {
+                failed: Some(Failure { why, next }),
+                at,
+                ..
+            })) if within(FAILED, at) => Err(format!("{why}; {next}")),
+            _ => self
+                .begin_backup(entry, member, (true, None))
+                .await
+                .map(|()| false)
+                .map_err(|e| e.to_string()),
+        }
+    }
+
     /// Has one taken, or sent. Nobody waits for it: its end wakes the loop.
     pub(crate) async fn begin_backup(
         &self,
@@ -64,9 +95,7 @@ impl Node {
         let host = self.facts(entry);
         let by = |url: &str| machine_plan::render::proxy_for(config, &host, secrets, url);
         let own = (member, facts::look(config).node_ip);
-        let Some(job) = Job::new(config, secrets, own, over, by) else {
-            return Ok(());
-        };
+        let job = Job::new(config, secrets, own, over, by);
         let text = job.written().map_err(|error| NodeError::Etcd {
             operation: "begin",
             object: "a copy of its data".to_owned(),

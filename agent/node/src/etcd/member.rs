@@ -351,6 +351,7 @@ impl Node {
                 }
                 let as_whom = (name.as_str(), peer_url.as_str());
                 let told = self.data.prepare(order, from, as_whom, &self.ledger)?;
+                let told = told + &machine_plan::render::etcd_path(&entry.bundle.config);
                 files::set_note(&note(variables), &told)?;
                 self.systemd.start(unit).await?;
                 self.data.settle(order)

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use machine_config::KubernetesVersion;
+use machine_plan::minors::Image;
 use machine_plan::renewal::{STEPS, Step};
 
 use super::layout::{Described, Layout};
@@ -130,7 +130,7 @@ fn same(from: &Path, disk: &Path, start: u64) -> anyhow::Result<()> {
 }
 
 /// The kernel arguments of the config in a state partition's folder, unless this version does not take that config.
-pub(super) fn accepted(var: &Path, has: Option<KubernetesVersion>) -> anyhow::Result<Vec<String>> {
+pub(super) fn accepted(var: &Path, has: Option<&Image>) -> anyhow::Result<Vec<String>> {
     let folder = var.join("lib/machined/ledger");
     if !folder.exists() {
         return Ok(Vec::new());
@@ -144,11 +144,19 @@ pub(super) fn accepted(var: &Path, has: Option<KubernetesVersion>) -> anyhow::Re
     };
     let config = &entry.bundle.config;
     // An agent from before there were releases takes no config for another patch than its own, so none could be prepared.
+    let pins = ledger.pins();
     let misfit = has
-        .filter(|has| has.minor() != config.configured_version().minor())
-        .and_then(|has| image::misfit(config, has));
+        .filter(|has| {
+            !has.has()
+                .kubernetes
+                .contains(&config.configured_version().minor())
+        })
+        .and_then(|has| pins.misfit(config, has));
     if let Some(misfit) = misfit {
         anyhow::bail!("this version does not take its config: {}", misfit.why);
+    }
+    if let Some(why) = has.and_then(|has| pins.not_in(config, &has.has())) {
+        anyhow::bail!("this version {why}");
     }
     Ok(config.hardware().kernel_arguments.clone())
 }
@@ -188,7 +196,7 @@ impl Installer {
                 File::open(&usr).and_then(|mut usr| std::io::copy(&mut usr, &mut std::io::sink()));
             read.context("read the medium: is it damaged?")?;
             state.map_or(Ok(Vec::new()), |state| {
-                state::read(&state.node, |var| accepted(var, image::kubernetes()))
+                state::read(&state.node, |var| accepted(var, image::own().as_ref()))
             })
         });
         let arguments = arguments.await?;

@@ -14,8 +14,17 @@ fn accepted() -> Acceptance {
 #[test]
 fn a_medium_renews_only_where_it_takes_the_config_on_the_disk() {
     let var = tempfile::tempdir().unwrap();
-    let takes =
-        |has: &str| renew::accepted(var.path(), has.parse().ok()).map_err(|why| why.to_string());
+    let takes = |has: &str| {
+        renew::accepted(
+            var.path(),
+            Some(
+                &has.parse::<machine_config::KubernetesVersion>()
+                    .unwrap()
+                    .into(),
+            ),
+        )
+        .map_err(|why| why.to_string())
+    };
     assert_eq!(takes("v1.35.0"), Ok(Vec::new()), "there is none");
     state::give(var.path(), accepted()).unwrap();
     let minor = accepted().bundle.config.configured_version().minor();

@@ -224,6 +224,7 @@ impl NodeObject {
             pod_cidrs: self.pod_cidrs(),
             registered: self.metadata.created(),
             known_by: self.known_by(),
+            kubelet_version: self.status.node_info.kubelet_version,
             labels: self.metadata.labels,
             annotations: self.metadata.annotations,
             taints: self

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use machine_config::{Bundle, KubernetesVersion};
+use machine_config::Bundle;
 use machine_pki::Secret;
+use machine_plan::minors::{Image, Pins};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -120,9 +121,9 @@ impl Entry {
         }
     }
 
-    pub(super) fn run_on(&mut self, image: Option<KubernetesVersion>) {
-        if let Some(has) = image {
-            self.bundle.config = self.bundle.config.clone().on_image(has);
+    pub(super) fn run_on(&mut self, image: Option<&Image>, pins: &Pins) {
+        if let Some(image) = image {
+            self.bundle.config = pins.run(self.bundle.config.clone(), image);
         }
     }
 

@@ -7,18 +7,20 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use machine_config::Role;
+use machine_plan::minors::Part;
 use machine_plan::observed::{HostSeen, KubeSeen, NodeSeen, PeerSeen, Probe, ProxyLeft};
 use machine_plan::serving::ServingRequest;
 
 use super::Look;
 use crate::probe::if_so;
-use crate::{endpoint, files, kubelet, kubelet_state, note, pods, proxy};
+use crate::{endpoint, files, kubelet, kubelet_state, note, pods, proxy, unit_note};
 
 /// Of API servers.
 pub(super) struct Answers {
     certificate: Probe<()>,
     api_server: Probe<()>,
     endpoint: Probe<()>,
+    minors: (Option<u16>, Option<u16>),
     node: Probe<NodeSeen>,
     peers: Probe<Arc<[PeerSeen]>>,
     serving: Probe<Arc<[ServingRequest]>>,
@@ -31,9 +33,10 @@ pub(super) async fn ask(look: &Look<'_>) -> Answers {
     let folder = Path::new(kubelet::PKI);
     let certificate = machine.asked.look(folder, name, SystemTime::now());
     let (serving, serving_reported) = machine.kube.serving();
-    let (api_server, endpoint, node, peers) = futures_util::join!(
+    let (api_server, endpoint, minors, node, peers) = futures_util::join!(
         if_so(role.is_control_plane(), machine.own_api(entry)),
         endpoint(look, &certificate),
+        Box::pin(minors(look)),
         // What is no node has nobody to ask about nodes.
         if_so(role.has_node(), machine.own_node(entry, name)),
         if_so(role.has_node(), machine.other_nodes(entry, name)),
@@ -42,6 +45,7 @@ pub(super) async fn ask(look: &Look<'_>) -> Answers {
         certificate,
         api_server,
         endpoint,
+        minors,
         node,
         peers,
         serving,
@@ -68,6 +72,29 @@ async fn endpoint(look: &Look<'_>, certificate: &Probe<()>) -> Probe<()> {
     Probe::Seen(())
 }
 
+/// Of the cluster's API server, and of the local one. Asked only right before a program is started that has to go with the first, and while
+/// the second has a new one.
+async fn minors(look: &Look<'_>) -> (Option<u16>, Option<u16>) {
+    let (desired, pins) = (look.desired, look.node.ledger.pins());
+    let starts = match &desired.api_server {
+        Some(manifest) => {
+            !pins.hold_kubernetes()
+                && !desired.control_planes.is_empty()
+                && !Path::new(&manifest.path).exists()
+        }
+        None => !unit_note(kubelet::UNIT).exists(),
+    };
+    let cluster = match starts && desired.minor(Part::Kubelet).is_some() {
+        true => endpoint::minor(look.entry).await,
+        false => None,
+    };
+    let own = match pins.tries_api_server() {
+        true => look.node.api_server_minor(look.entry).await,
+        false => None,
+    };
+    (cluster, own)
+}
+
 impl Answers {
     pub(super) fn seen(self, look: &Look<'_>, host: &HostSeen) -> KubeSeen {
         let (machine, entry, desired) = (look.node, look.entry, look.desired);
@@ -90,6 +117,8 @@ impl Answers {
                 .look(entry, address, &self.api_server),
             api_server: self.api_server,
             endpoint: self.endpoint,
+            cluster_minor: self.minors.0,
+            api_server_minor: self.minors.1,
             endpoint_silence: machine.endpoint_memory.look(entry, joined, &host.addresses),
             kubelet_certificate: self.certificate,
             kubelet_gives_anew,

@@ -7,17 +7,19 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use machine_config::KubernetesVersion;
+use machine_plan::minors::{Image, Pins};
 use machine_plan::release::Manifest;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde::{Deserialize, Serialize};
 
 use super::slot::Idle;
 use super::{Progress, tell};
-use crate::image::{self, misfit};
-use crate::ledger::Ledger;
-use crate::programs;
+use crate::ledger::{self, Ledger};
+use crate::{image, programs};
 
 const ANSWERS: Duration = Duration::from_secs(120);
+
+const LEDGER: &str = "/var/lib/machined/ledger";
 
 /// Where the other `/usr` is mounted meanwhile.
 const PLACE: &str = "/run/machined/other-usr";
@@ -40,7 +42,7 @@ pub async fn ask(idle: &[Idle], manifest: &Manifest) -> anyhow::Result<()> {
         percent: 96,
         ..Progress::default()
     });
-    let ledger = Ledger::open(Path::new("/var/lib/machined/ledger"), crate::boot::clock())?;
+    let ledger = Ledger::open(Path::new(LEDGER), crate::boot::clock())?;
     let entry = ledger.current().context("there is no config")?;
     let usr = &idle.first().context("the release has no /usr")?.entry.node;
     std::fs::create_dir_all(PLACE).with_context(|| format!("make {PLACE}"))?;
@@ -86,29 +88,45 @@ pub fn accepts() -> anyhow::Result<()> {
         .take(2 * machined_proto::DOCUMENT_LIMIT as u64)
         .read_to_end(&mut text)
         .context("read the config")?;
-    let kubernetes = std::env::args()
-        .nth(2)
-        .and_then(|version| version.parse().ok());
-    println!(
-        "{}",
-        serde_json::to_string(&Answer {
-            refused: refused(&text, kubernetes.or_else(image::kubernetes))
-        })?
+    // It runs from its own `/usr`, wherever that is mounted, on a machine that runs another.
+    let mut words = std::env::args();
+    let usr = words
+        .next()
+        .and_then(|program| image::of(Path::new(&program).ancestors().nth(2)?));
+    let named = words
+        .nth(1)
+        .and_then(|version| version.parse::<KubernetesVersion>().ok());
+    let mut own = usr.or(named.map(Image::from)).or_else(image::own);
+    if let Some((own, named)) = own.as_mut().zip(named) {
+        own.kubernetes = named;
+    }
+    let refused = refused(
+        &text,
+        own.as_ref(),
+        (ledger::pins(Path::new(LEDGER)), image::own()),
     );
+    println!("{}", serde_json::to_string(&Answer { refused })?);
     Ok(())
 }
 
-fn refused(text: &[u8], kubernetes: Option<KubernetesVersion>) -> Vec<String> {
-    match machine_config::read_stored(text) {
-        Err(problems) => problems.iter().map(ToString::to_string).collect(),
-        Ok(bundle) => {
-            let misfit = kubernetes.and_then(|has| misfit(&bundle.config, has));
-            misfit
-                .map(|misfit| format!("{}; write {}", misfit.why, misfit.instead))
-                .into_iter()
-                .collect()
-        }
-    }
+/// `pins`, `runs`: what the machine keeps to, and the image that it runs now.
+fn refused(text: &[u8], own: Option<&Image>, (pins, runs): (Pins, Option<Image>)) -> Vec<String> {
+    let config = match machine_config::read_stored(text) {
+        Err(problems) => return problems.iter().map(ToString::to_string).collect(),
+        Ok(bundle) => bundle.config,
+    };
+    // An earlier agent has kept none.
+    let pins = match runs.filter(|_| !pins.hold_kubernetes()) {
+        Some(runs) => pins
+            .clone()
+            .holding(&pins.run(config.clone(), &runs), (true, false)),
+        None => pins,
+    };
+    let misfit = own.and_then(|own| pins.misfit(&config, own));
+    misfit
+        .map(|misfit| format!("{}; write {}", misfit.why, misfit.instead))
+        .into_iter()
+        .collect()
 }
 
 #[cfg(test)]
@@ -118,11 +136,18 @@ mod tests {
     #[test]
     fn a_version_names_what_it_does_not_take() {
         let good = &crate::testing::cluster::cluster().control_plane;
-        assert_eq!(refused(good.as_bytes(), None), Vec::<String>::new());
+        assert_eq!(
+            refused(good.as_bytes(), None, Default::default()),
+            Vec::<String>::new()
+        );
         let bad = good.replacen("machine:\n", "machine:\n  colour: green\n", 1);
-        let told = refused(bad.as_bytes(), None);
+        let told = refused(bad.as_bytes(), None, Default::default());
         assert!(told.iter().any(|why| why.contains("colour")), "{told:?}");
-        let other = refused(good.as_bytes(), Some("v1.36.1".parse().unwrap()));
+        let other = refused(
+            good.as_bytes(),
+            Some(&"v1.36.1".parse::<KubernetesVersion>().unwrap().into()),
+            Default::default(),
+        );
         assert!(other.iter().any(|why| why.contains("v1.36.1")), "{other:?}");
     }
 }

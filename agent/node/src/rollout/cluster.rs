@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use machine_config::Role;
+use machine_plan::minors::{minor_of, skew};
 use machine_plan::rollout::{Gate, Listed, Listing};
 use serde_json::Value;
 
@@ -14,15 +15,30 @@ const OURS: &str = "machined";
 /// Objects that are asked for at once.
 const PAGE: usize = 100;
 
+async fn nodes(client: &KubeClient) -> Result<Vec<NodeObject>, String> {
+    let nodes = client.get::<List<NodeObject>>(ALL_NODES).await;
+    Ok(nodes
+        .map_err(|e| format!("cannot list the nodes: {e}"))?
+        .items())
+}
+
+fn is_ours(node: &NodeObject) -> bool {
+    node.status.node_info.os_image.starts_with(OURS)
+}
+
+/// All nodes, with or without an agent, on or off.
+pub(crate) async fn kubelets(client: &KubeClient) -> Result<Vec<skew::Node>, String> {
+    let node = |node: &NodeObject| skew::Node {
+        name: node.metadata.name.clone(),
+        kubelet: minor_of(&node.status.node_info.kubelet_version),
+        foreign_control_plane: node.peer().control_plane && !is_ours(node),
+    };
+    Ok(nodes(client).await?.iter().map(node).collect())
+}
+
 /// All nodes, and these machines of role `etcd` by name and address.
 pub async fn list(client: &KubeClient, etcd: Vec<(String, IpAddr)>) -> Result<Listing, String> {
-    let nodes = client.get::<List<NodeObject>>(ALL_NODES).await;
-    let nodes = nodes
-        .map_err(|e| format!("cannot list the nodes: {e}"))?
-        .items();
-    let (ours, others): (Vec<_>, Vec<_>) = nodes
-        .into_iter()
-        .partition(|node| node.status.node_info.os_image.starts_with(OURS));
+    let (ours, others): (Vec<_>, Vec<_>) = nodes(client).await?.into_iter().partition(is_ours);
     let ours = ours.iter().map(NodeObject::peer).map(|node| Listed {
         role: if node.control_plane {
             Role::ControlPlane

@@ -1,5 +1,7 @@
 //! Other machines, asked and ordered as an administrator would: by calls that every release with upgrades serves.
 
+mod minors;
+
 use std::error::Error;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +12,10 @@ use machine_config::{MachineIdentity, Role};
 use machine_pki::leaf::Lifetime;
 use machine_pki::{AuthorityKind, LeafRequest, Usage};
 use machine_plan::digest::digest;
-use machine_plan::rollout::{Answer, Asked, LEASE, Machine, Open, Report, Rollout, State, Trial};
+use machine_plan::release::Version;
+use machine_plan::rollout::{
+    Answer, Asked, Goal, LEASE, Machine, NEEDED, Open, Report, Rollout, State, Trial,
+};
 use machine_plan::stages::Stage;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -30,22 +35,9 @@ const ASKED: Duration = Duration::from_secs(15);
 /// For an order: it has arrived or is given up before another leader could begin.
 const ORDERED: Duration = Duration::from_secs(LEASE.as_secs() / 2);
 
-/// Between two words of a machine that is being prepared.
+/// Between two words of a machine that is being prepared, and until it is.
 const PREPARING: Duration = Duration::from_secs(600);
-
-/// What has to be settled for the others to count on a machine. A backup that fails, say, keeps nobody up.
-const NEEDED: [Stage; 10] = [
-    Stage::Endpoint,
-    Stage::Etcd,
-    Stage::ControlPlane,
-    Stage::Kubelet,
-    Stage::Api,
-    Stage::Controllers,
-    Stage::Node,
-    Stage::Network,
-    Stage::Ready,
-    Stage::MaintenanceLock,
-];
+const PREPARED: Duration = Duration::from_secs(3600);
 
 /// Which machine, and where.
 pub type At<'a> = (&'a str, Role, Option<IpAddr>);
@@ -142,11 +134,14 @@ impl Machines {
         futures_util::future::join_all(addresses.iter().copied().map(named)).await
     }
 
-    /// What it says of itself.
-    pub async fn report(&self, machine: &Machine) -> Result<Report, String> {
+    /// What it says of itself; with its minors where the rollout `raises` any.
+    pub async fn report(&self, machine: &Machine, raises: bool) -> Result<Report, String> {
         within(ASKED, async {
             let mut client = self.client(at(machine)).await?;
             let mut report = ask(&mut client, at(machine)).await?;
+            if raises {
+                report.minors = minors::ask(&mut client).await?;
+            }
             if matches!(machine.state, State::Upgrading { .. }) && report.order.is_none() {
                 report.called_off = called_off(&mut client).await;
             }
@@ -155,48 +150,29 @@ impl Machines {
         .await
     }
 
-    /// The same, with what it has against a release.
+    /// The same, with what it has against a release and against later minors.
     pub async fn judge(
         &self,
         at: At<'_>,
-        head: &v1::UpgradeWish,
-        version: machine_plan::release::Version,
+        release: Option<(&v1::UpgradeWish, Version)>,
+        goal: &Goal,
     ) -> Asked {
         within(ORDERED, async {
             let mut client = self.client(at).await?;
-            let report = ask(&mut client, at).await?;
-            let wish = v1::UpgradeWish {
-                dry_run: true,
-                ..head.clone()
+            let mut report = ask(&mut client, at).await?;
+            report.minors = minors::ask(&mut client).await?;
+            let mut refused = match release {
+                Some((head, version)) => {
+                    against(&mut client, head, report.running == version).await?
+                }
+                None => Vec::new(),
             };
-            let wish = v1::PrepareUpgradeRequest {
-                part: Some(Part::Wish(wish)),
-            };
-            // Also one that runs it is asked: whose signature it has is judged first.
-            let refused = match client
-                .prepare_upgrade(futures_util::stream::iter([wish]))
-                .await
+            for raise in goal
+                .ends()
+                .filter(|raise| report.minors.is_some() && raise.part.is_of(at.1))
             {
-                Ok(_) if report.running == version => Vec::new(),
-                Ok(answers) => {
-                    answers
-                        .into_inner()
-                        .message()
-                        .await
-                        .map_err(told)?
-                        .unwrap_or_default()
-                        .refused
-                }
-                Err(status)
-                    if matches!(
-                        status.code(),
-                        Code::FailedPrecondition | Code::InvalidArgument
-                    ) =>
-                {
-                    vec![told(status)]
-                }
-                Err(status) => return Err(told(status)),
-            };
+                refused.extend(minors::against(&mut client, raise).await?);
+            }
             Ok((report, refused))
         })
         .await
@@ -238,7 +214,7 @@ impl Machines {
                 };
             }
         };
-        prepared
+        within(PREPARED, prepared)
             .await
             .unwrap_or_else(|why| Answer::NotNow(format!("it did not get the release: {why}")))
     }
@@ -316,6 +292,43 @@ impl Machines {
     }
 }
 
+/// Also one that `runs` it is asked: whose signature it has is judged first.
+async fn against(
+    client: &mut MachineServiceClient<Channel>,
+    head: &v1::UpgradeWish,
+    runs: bool,
+) -> Result<Vec<String>, String> {
+    let wish = v1::UpgradeWish {
+        dry_run: true,
+        ..head.clone()
+    };
+    let wish = v1::PrepareUpgradeRequest {
+        part: Some(Part::Wish(wish)),
+    };
+    match client
+        .prepare_upgrade(futures_util::stream::iter([wish]))
+        .await
+    {
+        Ok(_) if runs => Ok(Vec::new()),
+        Ok(answers) => Ok(answers
+            .into_inner()
+            .message()
+            .await
+            .map_err(told)?
+            .unwrap_or_default()
+            .refused),
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::FailedPrecondition | Code::InvalidArgument
+            ) =>
+        {
+            Ok(vec![told(status)])
+        }
+        Err(status) => Err(told(status)),
+    }
+}
+
 async fn within<T>(
     time: Duration,
     work: impl Future<Output = Result<T, String>>,
@@ -385,6 +398,7 @@ fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
             id: order.id,
         }),
         called_off: None,
+        minors: None,
         lacks: match status.looked_at == status.generation {
             true => lacks.map(|stage| format!("{}: {}", stage.name, stage.message)),
             false => Some("its agent has not looked at its config yet".to_owned()),
@@ -400,7 +414,7 @@ async fn called_off(client: &mut MachineServiceClient<Channel>) -> Option<String
         .into_inner();
     let mut last = None;
     while let Ok(Some(event)) = events.message().await {
-        if (event.kind.as_str(), event.object.as_str()) == ("order", "upgrade") {
+        if event.kind == "order" && matches!(event.object.as_str(), "upgrade" | "reboot") {
             last = event
                 .message
                 .split_once(": ")

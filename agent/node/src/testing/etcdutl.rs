@@ -7,7 +7,7 @@ pub(crate) async fn restore(variables: &str) {
     let unit = include_str!("../../../machined/dist/machined-etcd-restore.service");
     let line = unit
         .lines()
-        .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/etcdutl "));
+        .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/env etcdutl "));
     let mut line = line.unwrap().to_owned();
     for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
         line = line.replace(&format!("${{{name}}}"), value);

@@ -22,7 +22,14 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
     }
     // As a machine reads it that boots this release with what it had.
     let ledger = Ledger::open(&copy, crate::boot::clock()).unwrap();
-    Arc::new(ledger.on_image(kubernetes_version().parse().ok()))
+    Arc::new(
+        ledger.on_image(
+            kubernetes_version()
+                .parse::<machine_config::KubernetesVersion>()
+                .ok()
+                .map(Into::into),
+        ),
+    )
 }
 
 #[test]

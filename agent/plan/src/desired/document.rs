@@ -16,6 +16,11 @@ impl Desired {
         said.and_then(Value::as_str).unwrap_or("/var/log/pods")
     }
 
+    /// The minor that it is to run of a part that it has.
+    pub fn minor(&self, part: crate::minors::Part) -> Option<u16> {
+        part.of(&self.config)
+    }
+
     /// The built-in network's configuration for what this node was given;
     /// `None` where another network is wanted.
     pub fn cni(&self, pod_cidrs: &[IpNet]) -> Option<RenderedFile> {

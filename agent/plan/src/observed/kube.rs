@@ -22,6 +22,12 @@ pub struct KubeSeen {
     pub endpoint: Probe<()>,
     /// On a machine that has joined: that the endpoint, by which others find the cluster, is silent.
     pub endpoint_silence: Option<EndpointSilence>,
+    /// The minor of the API server at that endpoint: on a worker that has yet to start its kubelet, and on a control plane that joins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_minor: Option<u16>,
+    /// The minor of the local API server, while it has yet to be ready with a new one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_server_minor: Option<u16>,
     /// On a worker: its kubelet's certificate. `Unreadable` is that no control
     /// plane machine signs one.
     pub kubelet_certificate: Probe<()>,
@@ -65,6 +71,9 @@ pub struct NodeSeen {
     pub ready_message: String,
     /// Its kubelet has said nothing for longer than the cluster waits for it.
     pub silent: bool,
+    /// What its kubelet says that it is.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kubelet_version: String,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// Its annotations.

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Version;
+use crate::minors::{Has, minor_of};
 
 /// The format that this agent reads. A release that an older agent would misunderstand has a higher one; fields that it can do
 /// without are passed over.
@@ -36,10 +37,16 @@ pub struct Manifest {
     /// The oldest that can go over to it.
     #[serde(default)]
     pub from: Version,
-    /// Its Kubernetes, such as `v1.37.3`.
+    /// Its newest Kubernetes, such as `v1.37.3`.
     pub kubernetes: String,
-    /// Its etcd, such as `v3.7.4`.
+    /// Its newest etcd, such as `v3.7.4`.
     pub etcd: String,
+    /// Older minors of Kubernetes that it has too, each with its patch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub older_kubernetes: Vec<String>,
+    /// The same of etcd.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub older_etcd: Vec<String>,
     /// What it brings, in the order of the file.
     pub parts: Vec<Part>,
     /// How the boot loader starts it.
@@ -124,6 +131,21 @@ impl Manifest {
             .check()
             .map_err(|why| format!("release {} is damaged: {why}", head.version))?;
         Ok(manifest)
+    }
+
+    /// Its minors.
+    pub fn has(&self) -> Has {
+        let minors = |older: &[String], newest| {
+            older
+                .iter()
+                .chain([newest])
+                .filter_map(|one| minor_of(one))
+                .collect()
+        };
+        Has {
+            kubernetes: minors(&self.older_kubernetes, &self.kubernetes),
+            etcd: minors(&self.older_etcd, &self.etcd),
+        }
     }
 
     fn check(&self) -> Result<(), String> {

@@ -1,8 +1,9 @@
 //! What speaks against a release on a machine: all of it at once, before anything is written.
 
-use machine_config::{ComponentSource, KubernetesVersion, MachineConfig};
+use machine_config::MachineConfig;
 
 use super::{Manifest, Version};
+use crate::minors::Pins;
 
 /// What a machine is, as far as releases care.
 #[derive(Debug, Clone)]
@@ -15,13 +16,13 @@ pub struct Here<'a> {
     pub started_from_outside: bool,
     /// A version that has not proved itself yet.
     pub trying: Option<Version>,
-    /// The Kubernetes of this system's image.
-    pub kubernetes: Option<KubernetesVersion>,
-    /// The minor of this system's etcd, such as `3.7`.
-    pub etcd: &'a str,
+    /// The minors that it keeps to.
+    pub pins: &'a Pins,
+    /// The minor of the cluster's API server, where one answers.
+    pub api_server: Option<u16>,
     /// Bytes that are free where the release is kept until it is written.
     pub free: u64,
-    /// The config in force.
+    /// The config in force, as it is run.
     pub config: &'a MachineConfig,
 }
 
@@ -58,16 +59,12 @@ pub fn refusals(manifest: &Manifest, here: &Here<'_>) -> Vec<String> {
             manifest.from, here.version
         ));
     }
-    found.extend(of_kubernetes(manifest, here));
-    if let Some(new) = minor(&manifest.etcd)
-        && here.config.has_etcd_member()
-        && here.etcd != new
-    {
-        found.push(format!(
-            "version {version} has etcd {new}, and this machine's data is etcd {}'s: another minor of etcd cannot go back",
-            here.etcd
-        ));
-    }
+    let lacking = here
+        .pins
+        .lacking(here.config, &manifest.has(), here.api_server);
+    found.extend(lacking.iter().map(|why| {
+        format!("version {version} {why}: an update keeps the minors, so take a release that has both, and raise them by a rollout")
+    }));
     found.extend(no_room(manifest.bytes(), here.free));
     found
 }
@@ -84,43 +81,6 @@ pub fn no_room(bytes: u64, free: u64) -> Option<String> {
     })
 }
 
-fn of_kubernetes(manifest: &Manifest, here: &Here<'_>) -> Option<String> {
-    if !here.config.role().has_node() {
-        return None;
-    }
-    let version = manifest.version;
-    let new = match manifest.kubernetes.parse::<KubernetesVersion>() {
-        Ok(new) => new,
-        // A newer one than this agent has heard of.
-        Err(_) => return Some(another_minor(version, &manifest.kubernetes)),
-    };
-    match here.kubernetes {
-        Some(own) if own.minor() != new.minor() => {
-            return Some(another_minor(version, &new.to_string()));
-        }
-        _ => {}
-    }
-    // From a registry come control planes of the config's own version: kubelet must not be newer.
-    let wanted = here.config.configured_version();
-    let registry = matches!(here.config.component_source(), ComponentSource::Registry(_));
-    (registry && new.minor() > wanted.minor()).then(|| {
-        format!("version {version} has kubelet {new}, newer than the cluster's {wanted}: raise cluster.kubernetesVersion first")
-    })
-}
-
-fn another_minor(version: Version, kubernetes: &str) -> String {
-    format!(
-        "version {version} has Kubernetes {kubernetes}, another minor than this machine's: this order keeps the minor"
-    )
-}
-
-/// `3.7` of `v3.7.4`.
-fn minor(version: &str) -> Option<&str> {
-    let version = version.strip_prefix('v').unwrap_or(version);
-    let (rest, _) = version.rsplit_once('.')?;
-    Some(rest)
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::manifest::tests::{read, sample};
@@ -130,6 +90,16 @@ mod tests {
     fn all_that_speaks_against_a_release_is_said_at_once() {
         let text = include_str!("../../../config/tests/documents/accepted/least.yaml");
         let config = machine_config::read(text.as_bytes()).unwrap().config;
+        let pins = Pins::default();
+        let on = |has: &str| {
+            pins.run(
+                config.clone(),
+                &has.parse::<machine_config::KubernetesVersion>()
+                    .unwrap()
+                    .into(),
+            )
+        };
+        let (same, older) = (on("v1.37.1"), on("v1.36.1"));
         let manifest = read(&sample()).unwrap();
         let version = |text: &str| text.parse::<Version>().unwrap();
         let fits = Here {
@@ -137,10 +107,10 @@ mod tests {
             floor: version("1.0.0"),
             started_from_outside: false,
             trying: None,
-            kubernetes: Some("v1.37.1".parse().unwrap()),
-            etcd: "3.7",
+            pins: &pins,
+            api_server: None,
             free: 1 << 30,
-            config: &config,
+            config: &same,
         };
         assert_eq!(refusals(&manifest, &fits), Vec::<String>::new());
         let none_of_it = Here {
@@ -148,8 +118,7 @@ mod tests {
             floor: version("2.0.0"),
             started_from_outside: true,
             trying: Some(version("1.1.5")),
-            kubernetes: Some("v1.36.1".parse().unwrap()),
-            etcd: "3.6",
+            config: &older,
             free: 0,
             ..fits.clone()
         };
@@ -159,7 +128,7 @@ mod tests {
             "1.1.5 has yet",
             "older than 2.0.0",
             "in between",
-            "another minor",
+            "has Kubernetes v1.37, and this machine runs v1.36",
             "MB are free",
         ] {
             assert!(found.contains(told), "{told} in {found}");
@@ -172,6 +141,5 @@ mod tests {
             refusals(&manifest, &same),
             ["version 1.2.0 runs here already"]
         );
-        assert_eq!(minor("v3.7.4"), Some("3.7"));
     }
 }

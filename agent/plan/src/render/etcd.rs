@@ -69,18 +69,26 @@ pub fn etcd_file(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> 
         // No argument has anything in it that systemd would take for more than itself: such are refused
         // with the document.
         EtcdRunAs::Unit => {
-            let text = format!("ARGUMENTS=\"{}\"\n", member.args.join(" "));
+            let text = format!(
+                "ARGUMENTS=\"{}\"\n{}",
+                member.args.join(" "),
+                images::etcd_path(config)
+            );
             RenderedFile::private(ETCD_ARGUMENTS, text)
         }
     }
 }
 
 fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Component {
-    let version = *config.kubernetes_version();
     let source = match config.etcd_run_as() {
         EtcdRunAs::Pod => config.component_source(),
         // A unit runs the OS image's own, wherever other programs come from.
         EtcdRunAs::Unit => &ComponentSource::Embedded,
+    };
+    // A registry's etcd is the one of the document's Kubernetes: it does not go up when a rollout raises that.
+    let version = match source {
+        ComponentSource::Embedded => *config.kubernetes_version(),
+        ComponentSource::Registry(_) => config.configured_version(),
     };
     let traits = images::etcd_traits(source, version);
     let ip = facts.node_ip;
@@ -160,7 +168,7 @@ fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Compone
 
     Component {
         name: "etcd",
-        program: images::etcd(source, version),
+        program: images::etcd(config, source, version),
         args: args.finish(&extra, version),
         mounts,
         probes: probes(facts, traits.livez, version),

@@ -32,14 +32,32 @@ const PINNED: [(u16, &str, &str); 17] = [
     (37, "3.7.0-0", "v1.14.6"),
 ];
 
-/// The etcd that the OS image carries, whatever the Kubernetes version.
-const EMBEDDED_ETCD: (u16, u16) = (3, 7);
+/// The minor of etcd 3 that an image has unless it says another, whatever the Kubernetes version.
+pub const EMBEDDED_ETCD: u16 = 7;
 
-/// The minor of that, as people write it.
+/// Where this Kubernetes is, unless it is the image's newest.
 #[must_use]
-pub fn embedded_etcd() -> String {
-    let (major, minor) = EMBEDDED_ETCD;
-    format!("{major}.{minor}")
+pub(super) fn older_kubernetes(
+    config: &MachineConfig,
+    version: KubernetesVersion,
+) -> Option<String> {
+    let runs = config.image_versions()?;
+    (version != runs.newest).then(|| format!("/usr/lib/kubernetes/{}", version.minor_alone()))
+}
+
+/// Where the `etcd` and `etcdutl` of this machine's member are, unless they are the image's newest.
+#[must_use]
+pub fn older_etcd(config: &MachineConfig) -> Option<String> {
+    let runs = config.image_versions()?;
+    (runs.etcd != runs.newest_etcd).then(|| format!("/usr/lib/etcd/v3.{}", runs.etcd))
+}
+
+/// The same as a line for a unit's variables; empty where they are the newest.
+#[must_use]
+pub fn etcd_path(config: &MachineConfig) -> String {
+    older_etcd(config)
+        .map(|folder| format!("PATH={folder}\n"))
+        .unwrap_or_default()
 }
 
 /// How a container gets its program.
@@ -57,13 +75,15 @@ pub(super) struct Program {
 
 /// A Kubernetes component, such as `kube-apiserver`.
 #[must_use]
-pub(super) fn component(
-    source: &ComponentSource,
-    name: &str,
-    version: KubernetesVersion,
-) -> Program {
-    match source {
-        ComponentSource::Embedded => embedded(format!("{EMBEDDED_BINARIES}/{name}")),
+pub(super) fn component(config: &MachineConfig, name: &str, version: KubernetesVersion) -> Program {
+    match config.component_source() {
+        ComponentSource::Embedded => {
+            let older = older_kubernetes(config, version);
+            embedded(format!(
+                "{}/{name}",
+                older.as_deref().unwrap_or(EMBEDDED_BINARIES)
+            ))
+        }
         ComponentSource::Registry(prefix) => registry(
             format!("{}/{name}:{version}", prefix.trim_end_matches('/')),
             name,
@@ -71,11 +91,31 @@ pub(super) fn component(
     }
 }
 
+/// The same for a pod of any node: its path is one that all images have, and there kube-proxy is of that node's kubelet's minor.
+#[must_use]
+pub(super) fn on_any_node(
+    config: &MachineConfig,
+    name: &str,
+    version: KubernetesVersion,
+) -> Program {
+    match config.component_source() {
+        ComponentSource::Embedded => embedded(format!("{EMBEDDED_BINARIES}/{name}")),
+        ComponentSource::Registry(_) => component(config, name, version),
+    }
+}
+
 /// etcd.
 #[must_use]
-pub(super) fn etcd(source: &ComponentSource, version: KubernetesVersion) -> Program {
+pub(super) fn etcd(
+    config: &MachineConfig,
+    source: &ComponentSource,
+    version: KubernetesVersion,
+) -> Program {
     match source {
-        ComponentSource::Embedded => embedded("/usr/bin/etcd".to_owned()),
+        ComponentSource::Embedded => embedded(format!(
+            "{}/etcd",
+            older_etcd(config).as_deref().unwrap_or("/usr/bin")
+        )),
         ComponentSource::Registry(prefix) => registry(
             format!(
                 "{}/etcd:{}",
@@ -105,10 +145,16 @@ pub(super) fn coredns(prefix: &str, version: KubernetesVersion) -> String {
 /// Major and minor version of the etcd that this machine's member is.
 #[must_use]
 pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
-    let version = *config.kubernetes_version();
     match (config.component_source(), config.etcd_run_as()) {
-        (ComponentSource::Registry(_), EtcdRunAs::Pod) => tagged(pinned(version).1),
-        _ => EMBEDDED_ETCD,
+        (ComponentSource::Registry(_), EtcdRunAs::Pod) => {
+            tagged(pinned(config.configured_version()).1)
+        }
+        _ => (
+            3,
+            config
+                .image_versions()
+                .map_or(EMBEDDED_ETCD, |runs| runs.etcd),
+        ),
     }
 }
 
@@ -131,7 +177,7 @@ pub(super) struct EtcdTraits {
 pub(super) fn etcd_traits(source: &ComponentSource, version: KubernetesVersion) -> EtcdTraits {
     match source {
         ComponentSource::Embedded => EtcdTraits {
-            feature_gates: EMBEDDED_ETCD >= (3, 6),
+            feature_gates: true,
             livez: true,
             corrupt_check: true,
             watch_progress: true,

@@ -70,11 +70,15 @@ pub fn kubelet(
         .into_iter()
         .map(|flag| escape(&flag))
         .collect::<Vec<_>>();
+    let older = super::images::older_kubernetes(config, version);
+    let older = older
+        .map(|folder| format!("KUBELET_PROGRAMS={folder}\n"))
+        .unwrap_or_default();
     let mut files = vec![
         RenderedFile::private(CONFIG, counted(config) + &to_yaml(&configuration)),
         RenderedFile::public(
             FLAGS,
-            format!("KUBELET_KUBEADM_ARGS=\"{}\"\n", flags.join(" ")),
+            format!("KUBELET_KUBEADM_ARGS=\"{}\"\n{older}", flags.join(" ")),
         ),
     ];
     files.extend(egress::credentials(secrets));

@@ -56,7 +56,7 @@ pub(crate) use hardware::{ISCSI, UDEV_RULES};
 pub use hardware::{KERNEL_ARGUMENTS, SWAP, WATCHDOG, kernel_arguments};
 pub use host::host;
 pub(crate) use host::{MODULE_PARAMETERS, module_names, sysctl_names};
-pub use images::{EMBEDDED_BINARIES, embedded_etcd, etcd_version};
+pub use images::{EMBEDDED_BINARIES, EMBEDDED_ETCD, etcd_path, etcd_version, older_etcd};
 pub use keepalived::{READYZ, UNREADY_FILE, keepalived};
 pub use kubeconfig::{bootstrap_kubeconfig, kubeconfig};
 pub use kubelet::kubelet;

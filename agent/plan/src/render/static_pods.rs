@@ -83,7 +83,7 @@ pub(super) fn needs_dual_stack_gate(config: &MachineConfig) -> bool {
 }
 
 fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str>) -> Component {
-    let version = *config.kubernetes_version();
+    let version = config.api_server_version();
     let wish = config.api_server();
 
     let mut args = Args::new();
@@ -159,7 +159,7 @@ fn api_server(config: &MachineConfig, facts: &HostFacts, encryption: Option<&str
     let endpoint = SocketAddr::new(facts.node_ip, API_PORT).to_string();
     Component {
         name: "kube-apiserver",
-        program: images::component(config.component_source(), "kube-apiserver", version),
+        program: images::component(config, "kube-apiserver", version),
         args: args.finish(&wish.extra_args, version),
         mounts,
         probes: Probes {
@@ -244,11 +244,7 @@ fn controller_manager(config: &MachineConfig, facts: &HostFacts) -> Component {
     let bind = last(&wish.extra_args, "bind-address").unwrap_or(BIND);
     Component {
         name: "kube-controller-manager",
-        program: images::component(
-            config.component_source(),
-            "kube-controller-manager",
-            version,
-        ),
+        program: images::component(config, "kube-controller-manager", version),
         args: args.finish(&wish.extra_args, version),
         mounts,
         probes: Probes {
@@ -296,7 +292,7 @@ fn scheduler(config: &MachineConfig) -> Component {
     };
     Component {
         name: "kube-scheduler",
-        program: images::component(config.component_source(), "kube-scheduler", version),
+        program: images::component(config, "kube-scheduler", version),
         args: args.finish(&wish.extra_args, version),
         mounts,
         probes: Probes {

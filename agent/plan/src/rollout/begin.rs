@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{FORMAT, MACHINES, Phase, Rollout, State, clipped, some};
-use super::{Listing, Options, Report};
+use super::record::{MACHINES, Phase, Rollout, State, clipped, some};
+use super::route::Said;
+use super::{Goal, Listing, Options, Report};
+use crate::minors::Part;
 use crate::release::Version;
 
 /// Of one machine: more than there are.
@@ -12,10 +14,12 @@ const REASONS: usize = 16;
 /// What a person orders.
 #[derive(Debug, Clone)]
 pub struct Order {
-    /// The release's.
+    /// The release's, or without one that of the control plane that takes the order.
     pub version: Version,
-    /// Of its manifest.
+    /// Of its manifest; empty without one.
     pub digest: String,
+    /// The minors that the cluster is raised to then.
+    pub goal: Goal,
     /// Who.
     pub by: String,
     /// When, in milliseconds since the epoch.
@@ -64,8 +68,26 @@ impl Rollout {
                 listing.machines.len()
             ));
         }
+        let said = asked
+            .iter()
+            .filter(|(name, _)| !order.except.contains(name));
+        let said = said
+            .filter_map(|(name, asked)| {
+                Some((name.as_str(), asked.as_ref().ok()?.0.minors.as_ref()?))
+            })
+            .collect();
+        let (steps, against) = order.goal.route(&said);
+        refused.extend(against);
+        refused.extend(two_members(listing, &said));
         let mut rollout = Self {
-            format: FORMAT,
+            format: if steps.is_empty() && !order.digest.is_empty() {
+                1
+            } else {
+                2
+            },
+            steps,
+            opened: 0,
+            offers: order.goal.offers(&said),
             version: order.version,
             digest: order.digest,
             by: order.by,
@@ -102,7 +124,18 @@ impl Rollout {
             }
         }
 
-        let version = rollout.version;
+        refused.extend(rollout.take_in(asked, order.retry));
+        if refused.is_empty() {
+            rollout.go_on_to_next_step();
+            Ok(rollout)
+        } else {
+            Err(refused)
+        }
+    }
+
+    /// What the machines say before it begins; all that speaks against it.
+    fn take_in(&mut self, asked: &BTreeMap<String, Asked>, retry: bool) -> Vec<String> {
+        let (version, has_release) = (self.version, self.has_release());
         let fell_back = |why: &str| {
             format!(
                 "version {version} has fallen back there: {why}; --retry begins it all the same"
@@ -110,15 +143,15 @@ impl Rollout {
         };
         // By reason: three hundred machines often have the same.
         let mut against: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        if let Some(one) = rollout
+        if let Some(one) = self
             .fell_back
             .iter()
-            .find(|one| one.version == version && !order.retry)
+            .find(|one| one.version == version && !retry && has_release)
         {
             against.insert(fell_back(&one.why), vec![one.machine.clone()]);
         }
-        for one in &mut rollout.machines {
-            one.retried = order.retry;
+        for one in &mut self.machines {
+            one.retried = retry;
             let mut whys = Vec::new();
             match asked.get(&one.name).filter(|_| one.state != State::Skipped) {
                 None => {}
@@ -135,10 +168,12 @@ impl Rollout {
                     whys.extend(
                         report
                             .left(version)
-                            .filter(|_| !order.retry)
+                            .filter(|_| !retry)
                             .map(|why| fell_back(&clipped(why))),
                     );
-                    if report.running > version && !rollout.options.downgrade {
+                    if report.running != version && !has_release {
+                        whys.push(format!("it runs {}, and {} runs {version}: name the release that all are to run", report.running, self.leader));
+                    } else if report.running > version && !self.options.downgrade {
                         whys.push(format!(
                             "it runs {}, a later version than {version}: --downgrade takes it back",
                             report.running
@@ -154,16 +189,33 @@ impl Rollout {
                 names.extend((!names.contains(&one.name)).then(|| one.name.clone()));
             }
         }
-        refused.extend(
-            against
-                .iter()
-                .map(|(why, names)| format!("{}: {why}", some(names.iter().map(String::as_str)))),
-        );
-        rollout.fell_back.retain(|one| one.version != version);
-        if refused.is_empty() {
-            Ok(rollout)
-        } else {
-            Err(refused)
-        }
+        self.fell_back.retain(|one| one.version != version);
+        against
+            .iter()
+            .map(|(why, names)| format!("{}: {why}", some(names.iter().map(String::as_str))))
+            .collect()
     }
+}
+
+/// Neither could restart. It is known where all that may have a member have said so.
+fn two_members(listing: &Listing, said: &Said<'_>) -> Option<String> {
+    let mut members = Vec::new();
+    for one in listing
+        .machines
+        .iter()
+        .filter(|one| Part::Etcd.is_of(one.role))
+    {
+        members.extend(
+            said.get(one.name.as_str())?
+                .parts
+                .contains_key(&Part::Etcd)
+                .then_some(one.name.as_str()),
+        );
+    }
+    (members.len() == 2).then(|| {
+        format!(
+            "{} are all members that etcd has, and it can spare neither: add a third",
+            members.join(" and ")
+        )
+    })
 }

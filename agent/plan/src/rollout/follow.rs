@@ -3,14 +3,19 @@
 use super::record::{Machine, Spent, State};
 use super::seen::{Answer, Report};
 use super::{Effect, Options};
+use crate::minors::{Part, Raise};
 use crate::release::Version;
 
 /// How often giving it the release may come to nothing.
 const TRIES: u8 = 5;
 
-/// What all machines are judged by in one look.
+/// What a machine is judged by in one look.
 pub(super) struct Terms<'a> {
     pub version: Version,
+    /// Whether there is a release of it to give.
+    pub has_release: bool,
+    /// What this machine is at, once it has the version.
+    pub raise: Option<Raise>,
     pub options: &'a Options,
     pub passed_ms: u64,
     pub aborted: bool,
@@ -40,7 +45,9 @@ pub(super) fn answered(machine: &mut Machine, answer: &Answer) -> Option<News> {
             };
             machine.say("");
         }
-        (State::Pending, Answer::Refused(why)) => return Some(News::Failed(why.clone())),
+        (State::Pending | State::Upgrading { .. }, Answer::Refused(why)) => {
+            return Some(News::Failed(why.clone()));
+        }
         (State::Pending, Answer::NotNow(why)) => return tried(machine, why),
         (State::Upgrading { accepted, .. }, Answer::Accepted) => {
             *accepted = true;
@@ -83,7 +90,24 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
     let was_absent = std::mem::take(&mut machine.absent);
     machine.running = Some(report.running);
     if report.running == terms.version {
-        return runs_it(machine, report, terms);
+        return match terms.raise {
+            Some(raise) => raises(machine, (report, was_absent), raise, terms),
+            None => runs_it(machine, report, terms),
+        };
+    }
+    if terms.raise.is_some() && !matches!(machine.state, State::Failed | State::Skipped) {
+        machine.step = 0;
+        return Some(News::Failed(format!(
+            "it runs version {} again",
+            report.running
+        )));
+    }
+    if !terms.has_release && machine.state.is_ahead() {
+        machine.enter(
+            State::Skipped,
+            "it runs another version, and the order has no release",
+        );
+        return None;
     }
     let left = report
         .left(terms.version)
@@ -96,14 +120,7 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
             machine.enter(State::Skipped, "it runs a later version");
             None
         }
-        State::Pending => {
-            let busy = report.busy();
-            machine.absent = busy.is_some();
-            if machine.absent || was_absent {
-                machine.say(&busy.unwrap_or_default());
-            }
-            None
-        }
+        State::Pending => pending(machine, (report, was_absent)),
         State::Prepared { generation } => prepared(machine, generation, report, terms),
         // In the boot of the order a fall back is an earlier one.
         State::Upgrading { boot, .. } if boot != report.boot && left.is_some() => left,
@@ -125,13 +142,88 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
     }
 }
 
+/// It has the version, and is at a later step. It is there once the program itself says so.
+fn raises(
+    machine: &mut Machine,
+    (report, was_absent): (&Report, bool),
+    raise: Raise,
+    terms: &Terms<'_>,
+) -> Option<News> {
+    let over = matches!(machine.state, State::Failed | State::Skipped);
+    let Some(minors) = &report.minors else {
+        return (!over).then(|| {
+            News::Failed(format!(
+                "the agent of version {} raises no minors",
+                report.running
+            ))
+        });
+    };
+    let Some(runs) = minors.parts.get(&raise.part) else {
+        return runs_it(machine, report, terms);
+    };
+    if runs.desired >= raise.minor {
+        let lacks =
+            (runs.answers < Some(raise.minor)).then(|| format!("{raise} does not answer yet"));
+        return runs_it(
+            machine,
+            &Report {
+                lacks: lacks.or_else(|| report.lacks.clone()),
+                ..report.clone()
+            },
+            terms,
+        );
+    }
+    match (machine.state.clone(), &minors.went_back) {
+        (State::Failed | State::Skipped, _) => None,
+        (State::Pending, _) => pending(machine, (report, was_absent)),
+        (State::Prepared { generation }, _) => prepared(machine, generation, report, terms),
+        (
+            State::Upgrading {
+                generation,
+                boot,
+                accepted,
+            },
+            None,
+        )
+        | (
+            State::Upgrading {
+                generation,
+                boot,
+                accepted: accepted @ false,
+            },
+            _,
+        ) => ordered(
+            machine,
+            (generation, accepted && boot == report.boot),
+            report,
+            terms,
+        ),
+        (_, why) => {
+            let why = why.as_deref().unwrap_or("machinectl events says why");
+            Some(News::Failed(format!(
+                "it went back to {}: {why}",
+                raise.part.version(runs.desired)
+            )))
+        }
+    }
+}
+
+fn pending(machine: &mut Machine, (report, was_absent): (&Report, bool)) -> Option<News> {
+    let busy = report.busy();
+    machine.absent = busy.is_some();
+    if machine.absent || was_absent {
+        machine.say(&busy.unwrap_or_default());
+    }
+    None
+}
+
 fn prepared(
     machine: &mut Machine,
     generation: u64,
     report: &Report,
     terms: &Terms<'_>,
 ) -> Option<News> {
-    if report.other != Some(terms.version) {
+    if terms.raise.is_none() && report.other != Some(terms.version) {
         machine.state = State::Pending;
         return tried(machine, "the release is no longer beside its system");
     }
@@ -155,7 +247,9 @@ fn ordered(
     report: &Report,
     terms: &Terms<'_>,
 ) -> Option<News> {
-    let upgrade = report.order.as_ref().filter(|order| order.upgrade);
+    let upgrade = report.order.as_ref().filter(|order| {
+        order.upgrade || terms.raise.is_some_and(|raise| raise.part == Part::Kubelet)
+    });
     machine.state = State::Upgrading {
         generation,
         boot: report.boot.clone(),
@@ -188,7 +282,12 @@ fn ordered(
             .called_off
             .as_deref()
             .unwrap_or("machinectl events says why");
-        return Some(News::Failed(format!("its upgrade was called off: {why}")));
+        let order = if terms.raise.is_some() {
+            "reboot"
+        } else {
+            "upgrade"
+        };
+        return Some(News::Failed(format!("its {order} was called off: {why}")));
     }
     if let Some(why) = report.unwell() {
         return unwell(machine, &why, terms);
@@ -199,7 +298,10 @@ fn ordered(
         note => note.to_owned(),
     };
     let news = unwell(machine, &note, terms);
-    if report.other == Some(terms.version) && report.generation == generation {
+    if terms.raise.is_none()
+        && report.other == Some(terms.version)
+        && report.generation == generation
+    {
         machine.state = State::Prepared { generation };
     } else {
         machine.state = State::Pending;

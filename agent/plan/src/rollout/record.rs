@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Options;
 use super::seen::{Listed, Listing};
+use crate::minors::Raise;
 use crate::release::Version;
 
-/// A record that an older agent would misunderstand has a higher one.
-pub(super) const FORMAT: u32 = 1;
+/// A record that an older agent would misunderstand has a higher one: 1 is a release alone, and 2 has steps.
+const FORMAT: u32 = 2;
 
 /// With [`NOTE`] bytes for each they fit into a ConfigMap.
 pub(super) const MACHINES: usize = 1000;
@@ -26,7 +27,7 @@ pub struct Rollout {
     pub(super) format: u32,
     /// To which.
     pub version: Version,
-    /// Of its release's manifest, which has those of the parts.
+    /// Of its release's manifest, which has those of the parts. Empty where there is none.
     pub digest: String,
     /// Who ordered it.
     pub by: String,
@@ -46,10 +47,19 @@ pub struct Rollout {
     pub machines: Vec<Machine>,
     /// Nodes without an agent, each with its kubelet's version.
     pub others: Vec<String>,
-    /// Roles of which a machine has gone over by this order.
+    /// Roles of which a machine has gone over in this step.
     pub(super) proved: Vec<Role>,
     /// Of this rollout and earlier ones.
     pub fell_back: Vec<FellBack>,
+    /// What is raised once machines have the version.
+    #[serde(default)]
+    pub steps: Vec<Raise>,
+    /// How many of those have begun.
+    #[serde(default)]
+    pub(super) opened: usize,
+    /// The flags by which a further order would raise more.
+    #[serde(default)]
+    pub(super) offers: String,
 }
 
 /// How a rollout stands.
@@ -106,6 +116,9 @@ pub struct Machine {
     /// Whether a person has said that an earlier fall back of this version does not count.
     pub(super) retried: bool,
     pub(super) spent: Spent,
+    /// Which step its state is about, counted from 1; 0 is the release.
+    #[serde(default)]
+    pub(super) step: usize,
 }
 
 /// How far a machine is.
@@ -230,6 +243,7 @@ impl Machine {
             absent: false,
             retried: false,
             spent: Spent::default(),
+            step: 0,
         }
     }
 
@@ -261,7 +275,7 @@ impl Rollout {
         }
         let damaged = |e: serde_json::Error| format!("it is damaged: {e}");
         match serde_json::from_str::<Head>(text).map_err(damaged)?.format {
-            FORMAT => serde_json::from_str(text).map_err(damaged),
+            1..=FORMAT => serde_json::from_str(text).map_err(damaged),
             other => Err(format!(
                 "it has format {other}, of a later release than this machine's"
             )),

@@ -7,7 +7,23 @@ use std::time::Duration;
 use machine_config::Role;
 
 use super::{Machine, Rollout, State};
+use crate::minors::Minors;
 use crate::release::Version;
+use crate::stages::Stage;
+
+/// What has to be settled for the others to count on a machine. A backup that fails, say, keeps nobody up.
+pub const NEEDED: [Stage; 10] = [
+    Stage::Endpoint,
+    Stage::Etcd,
+    Stage::ControlPlane,
+    Stage::Kubelet,
+    Stage::Api,
+    Stage::Controllers,
+    Stage::Node,
+    Stage::Network,
+    Stage::Ready,
+    Stage::MaintenanceLock,
+];
 
 /// Workers that one look asks in their turn, and those next to begin that it asks beyond the bound.
 const SOME: usize = 16;
@@ -68,10 +84,12 @@ pub struct Report {
     pub trial: Trial,
     /// Its order to go down.
     pub order: Option<Open>,
-    /// Why its last upgrade was called off, where it remembers.
+    /// Why its last upgrade or reboot was called off, where it remembers.
     pub called_off: Option<String>,
     /// What keeps the cluster from counting on it.
     pub lacks: Option<String>,
+    /// Its minors, where it was asked and knows of them.
+    pub minors: Option<Minors>,
 }
 
 /// What became of a version.

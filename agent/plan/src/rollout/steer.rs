@@ -1,6 +1,7 @@
 //! What people say to a rollout.
 
 use super::record::{Phase, Rollout, State, some};
+use crate::minors::Part;
 
 /// An order about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,6 +77,22 @@ impl Rollout {
                 .iter()
                 .any(|one| one.state == State::Failed && one.is_worker() == worker)
         };
+        let kubernetes = self.steps.last().filter(|last| last.part == Part::Kubelet);
+        match (self.phase, kubernetes) {
+            (Phase::Done, Some(last)) => {
+                return format!(
+                    "name {} in cluster.kubernetesVersion of your configs: new machines begin with what that says",
+                    last.part.version(last.minor)
+                );
+            }
+            (Phase::Done, None) if !self.offers.is_empty() => {
+                return format!(
+                    "this version has later minors: machinectl rollout start {}",
+                    self.offers
+                );
+            }
+            _ => {}
+        }
         match self.phase {
             Phase::Stopped if failed(false) => "machinectl rollout resume --retry tries it again; machinectl rollout abort ends it",
             Phase::Stopped if failed(true) => {

@@ -18,14 +18,14 @@ const REMEMBERED: usize = 16;
 /// What is done to a machine. Each may be lost, or done twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// The release is put beside its system.
+    /// The release is put beside its system. At a later step it is asked what speaks against that, and copies etcd's data.
     Prepare {
         /// Which.
         machine: String,
         /// Of its config now.
         generation: u64,
     },
-    /// It is ordered to restart with it.
+    /// It is ordered to restart with the release, or to take its step.
     Upgrade {
         /// Which.
         machine: String,
@@ -72,6 +72,7 @@ pub fn step(before: &Rollout, seen: &Seen) -> Step {
     }
     step.follow(seen);
     if step.rollout.phase.goes_on() {
+        step.rollout.go_on_to_next_step();
         step.prepare(seen);
         let (phase, message) = step.begin(seen);
         (step.rollout.phase, step.rollout.message) = (phase, clipped(&message));
@@ -90,9 +91,15 @@ impl Step {
         };
         let more_to_come = rollout.phase.goes_on() && rollout.machines.iter().any(could);
         for index in 0..rollout.machines.len() {
+            let (has_release, raise) = (
+                rollout.has_release(),
+                rollout.raise_of(&rollout.machines[index]),
+            );
             let machine = &mut rollout.machines[index];
             let terms = Terms {
                 version: rollout.version,
+                has_release,
+                raise,
                 options: &rollout.options,
                 passed_ms: u64::try_from(seen.passed.min(COUNTED).as_millis()).unwrap_or(0),
                 aborted: rollout.phase == Phase::Aborted,
@@ -153,12 +160,10 @@ impl Step {
     }
 
     fn prepare(&mut self, seen: &Seen) {
-        if seen.lacks_release.is_some() {
-            return;
-        }
         let pending = self.rollout.machines.iter().filter(|one| {
             one.is_next() && one.state == State::Pending && !seen.preparing.contains(&one.name)
         });
+        let pending = pending.filter(|one| one.step > 0 || seen.lacks_release.is_none());
         let effects = pending.filter_map(|one| {
             let generation = seen.reports.get(&one.name)?.as_ref().ok()?.generation;
             Some(Effect::Prepare {
@@ -272,6 +277,7 @@ fn may_begin(rollout: &Rollout, seen: &Seen) -> Result<Vec<usize>, (Phase, Strin
     if ready.is_empty() || !(begun || pending.is_empty()) {
         return Err(match &seen.lacks_release {
             _ if pending.is_empty() => (Phase::Running, format!("{} is next", next.name)),
+            _ if next.step > 0 => (Phase::Running, format!("preparing {pending}")),
             Some(why) => (
                 Phase::Held,
                 format!("{} does not have the release: {why}", rollout.leader),

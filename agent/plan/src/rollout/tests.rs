@@ -1,4 +1,5 @@
 mod machine;
+mod minors;
 mod world;
 
 use super::*;
@@ -501,7 +502,7 @@ fn a_record_of_format_1_is_read_for_ever() {
         (Bound::Percent(10), 1)
     );
     assert!(
-        Rollout::read(r#"{"format":2}"#)
+        Rollout::read(r#"{"format":3}"#)
             .unwrap_err()
             .contains("later release")
     );

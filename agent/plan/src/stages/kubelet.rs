@@ -6,6 +6,7 @@ use super::etcd;
 use super::look::Look;
 use super::units::{applied, started_with, supervise};
 use crate::action::Action;
+use crate::minors::{Part, skew};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
@@ -40,6 +41,21 @@ fn started(look: &Look<'_>) -> Verdict {
             true => supervise(look, unit, &unit.inputs),
             false => Verdict::wait("there is no pod of the control plane to run yet"),
         };
+    }
+    if let (Some(cluster), Some(own)) = (
+        look.observed.kube.cluster_minor,
+        look.desired.minor(Part::Kubelet),
+    ) && skew::leaves_behind(cluster, own)
+    {
+        return Verdict::blocked(
+            format!(
+                "kubelet v1.{own} is not started: the cluster has Kubernetes v1.{cluster}, which does not take it"
+            ),
+            format!(
+                "machinectl upgrade -n {}, with a release that the cluster runs",
+                look.desired.hostname
+            ),
+        );
     }
     let certificate = &look.observed.kube.kubelet_certificate;
     let by_token = format!("{} by token", unit.inputs);

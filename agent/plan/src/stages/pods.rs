@@ -6,6 +6,7 @@ use super::{bootstrap_subnets, maintenance_lock};
 use crate::action::Action;
 use crate::files::RenderedFile;
 use crate::maintenance_lock::Purpose;
+use crate::minors::Part;
 use crate::observed::{OpenOrder, Probe};
 use crate::render::{MANIFESTS, anew};
 use crate::verdict::Verdict;
@@ -24,6 +25,19 @@ pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
         let seen = observed.host.files.get(&file.path);
         matches!(seen, Some(Probe::Seen(_)))
     });
+    if let (Some(cluster), Some(own), false) = (
+        observed.kube.cluster_minor,
+        look.desired.minor(Part::ApiServer),
+        there,
+    ) && !(cluster..=cluster + 1).contains(&own)
+    {
+        return Verdict::blocked(
+            format!(
+                "kube-apiserver v1.{own} is not started: the cluster has Kubernetes v1.{cluster}"
+            ),
+            format!("name v1.{cluster} in cluster.kubernetesVersion, and apply the config"),
+        );
+    }
     if writes.is_empty() || !there || observed.kube.api_server == Probe::Absent {
         return Verdict::act(writes);
     }

@@ -1,3 +1,4 @@
+mod minors;
 mod role;
 mod taken_back;
 

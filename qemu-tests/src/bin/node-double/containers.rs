@@ -18,15 +18,9 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::clock;
+use crate::{clock, image};
 
 const LOGS: &str = "/var/log/pods";
-
-/// Where the image has its programs, and where a node of this kind has them.
-const PROGRAMS: [(&str, &str); 2] = [
-    ("/usr/lib/kubernetes/bin/", "/opt/kubernetes/"),
-    ("/usr/bin/etcd", "/opt/kubernetes/etcd"),
-];
 
 /// kubelet's pauses before a restart: doubled each time, from the second on.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -129,13 +123,7 @@ impl Pod {
         let words = pod.pointer("/spec/containers/0/command");
         let words = words.and_then(Value::as_array).context("no command")?;
         let words = words.iter().filter_map(Value::as_str);
-        let command = words.map(|word| {
-            PROGRAMS
-                .iter()
-                .fold(word.to_owned(), |word, (image, here)| {
-                    word.replacen(image, here, 1)
-                })
-        });
+        let command = words.map(image::here);
         let mut folders = Vec::new();
         let volumes = pod.pointer("/spec/volumes").and_then(Value::as_array);
         for volume in volumes.into_iter().flatten() {

@@ -9,6 +9,7 @@ mod bus;
 mod clock;
 mod containers;
 mod http;
+mod image;
 mod init;
 mod kubelet;
 mod once;

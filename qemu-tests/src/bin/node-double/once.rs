@@ -1,14 +1,13 @@
 //! Units that do one thing and end: their programs are started as the image's unit files say.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use tokio::process::Command;
 
-use crate::clock;
 use crate::units::Units;
+use crate::{clock, image};
 
 const UNITS: [(&str, &str); 3] = [
     (
@@ -23,12 +22,6 @@ const UNITS: [(&str, &str); 3] = [
         "machined-etcd-restore.service",
         include_str!("../../../../agent/machined/dist/machined-etcd-restore.service"),
     ),
-];
-
-/// Where the image's programs are here.
-const PROGRAMS: [(&str, &str); 2] = [
-    ("/usr/bin/machined", "/opt/machined"),
-    ("/usr/bin/etcdutl", "/opt/kubernetes/etcdutl"),
 ];
 
 /// The file of such a unit.
@@ -58,24 +51,23 @@ pub(crate) async fn run(units: &Units, unit: &str, file: &str) -> &'static str {
 
 async fn start(unit: &str, file: &str) -> anyhow::Result<()> {
     let setting = |name: &str| file.lines().find_map(|line| line.strip_prefix(name));
-    let mut variables = BTreeMap::new();
-    if let Some(path) = setting("EnvironmentFile=") {
-        let text = std::fs::read_to_string(path).with_context(|| path.to_owned())?;
-        let pairs = text.lines().filter_map(|line| line.split_once('='));
-        variables.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    }
+    let variables = match setting("EnvironmentFile=") {
+        Some(path) => std::fs::read_to_string(path).with_context(|| path.to_owned())?,
+        None => String::new(),
+    };
     let mut line = setting("ExecStart=").context("no program")?.to_owned();
-    for (name, value) in &variables {
+    for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
         line = line.replace(&format!("${{{name}}}"), value);
         line = line.replace(&format!("${name}"), value);
     }
     let mut words = line.split_whitespace();
-    let program = words.next().context("no program")?;
-    let program = PROGRAMS.iter().find(|(image, _)| *image == program);
-    let (_, program) = program.context("a program that is not here")?;
+    let program = match words.next().context("no program")? {
+        "/usr/bin/env" => image::by_path(words.next().context("no program")?, &variables),
+        path => image::here(path),
+    };
     let log = format!("/var/log/{unit}.log");
     let log = File::options().create(true).append(true).open(log)?;
-    let mut child = Command::from(clock::command(program))
+    let mut child = Command::from(clock::command(&program))
         .args(words)
         .env_clear()
         .env("PATH", "/opt/kubernetes:/usr/sbin:/usr/bin")

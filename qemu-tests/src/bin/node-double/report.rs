@@ -2,12 +2,14 @@
 //! long as there is a pod network, and lets go of pods that are to leave.
 
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use serde_json::{Value, json};
 
 use crate::http::Door;
+use crate::image;
 use crate::units::{KUBELET, Units};
 
 const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
@@ -20,6 +22,9 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// How often kubelet renews its lease and its node.
 const BEAT: Duration = Duration::from_secs(10);
+
+/// How long a played pod takes.
+const STARTS: Duration = Duration::from_secs(15);
 
 /// Runs for as long as the node does.
 pub(crate) async fn run(units: Units) {
@@ -89,7 +94,29 @@ fn own_kubeconfig() -> anyhow::Result<()> {
 struct Node {
     name: String,
     address: String,
+    version: &'static str,
     taints: Vec<Value>,
+}
+
+/// What the kubelet says that would be started with these variables, where a story plays images. It stays for the boot.
+fn version(variables: &str) -> &'static str {
+    static SAID: OnceLock<String> = OnceLock::new();
+    SAID.get_or_init(|| {
+        let program = image::named(
+            "kubelet",
+            (variables, "KUBELET_PROGRAMS"),
+            "/usr/lib/kubernetes/bin",
+        );
+        let said = Path::new("/var/slots").exists().then(|| {
+            std::process::Command::new(program)
+                .arg("--version")
+                .output()
+                .ok()
+        });
+        let said = String::from_utf8(said.flatten().map(|said| said.stdout).unwrap_or_default())
+            .unwrap_or_default();
+        said.trim().trim_start_matches("Kubernetes ").to_owned()
+    })
 }
 
 impl Node {
@@ -110,6 +137,7 @@ impl Node {
         Ok(Self {
             name: flag("hostname-override").context("no name")?.to_owned(),
             address: flag("node-ip").context("no address")?.to_owned(),
+            version: version(&text),
             taints: taints
                 .flat_map(|all| all.split(','))
                 .filter_map(taint)
@@ -153,7 +181,7 @@ impl Node {
                 condition("PIDPressure", false, "enough"),
                 condition("Ready", ready, message),
             ],
-            "nodeInfo": { "osImage": "machined OS" },
+            "nodeInfo": { "osImage": "machined OS", "kubeletVersion": self.version },
             "capacity": room,
             "allocatable": room,
             "daemonEndpoints": { "kubeletEndpoint": { "Port": 10250 } },
@@ -221,6 +249,7 @@ impl Node {
         let (_, pods) = door.ask(("GET", &path), "json", &Value::Null).await?;
         for pod in pods["items"].as_array().into_iter().flatten() {
             let metadata = &pod["metadata"];
+            play(door, pod).await?;
             let (Some(space), Some(name), Some(_)) = (
                 metadata["namespace"].as_str(),
                 metadata["name"].as_str(),
@@ -234,4 +263,27 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// A pod with the label `played` is Ready some time after it was made.
+async fn play(door: &Door, pod: &Value) -> anyhow::Result<()> {
+    let said = |at: &str| pod.pointer(at).and_then(Value::as_str).unwrap_or_default();
+    if said("/metadata/labels/played").is_empty()
+        || said("/status/phase") != "Pending"
+        || !said("/metadata/deletionTimestamp").is_empty()
+    {
+        return Ok(());
+    }
+    let made: jiff::Timestamp = said("/metadata/creationTimestamp").parse()?;
+    if jiff::Timestamp::now() < made + STARTS {
+        return Ok(());
+    }
+    let path = format!(
+        "/api/v1/namespaces/{}/pods/{}/status",
+        said("/metadata/namespace"),
+        said("/metadata/name")
+    );
+    let status = json!({ "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] } });
+    door.told(("PATCH", &path), "strategic-merge-patch+json", &status)
+        .await
 }

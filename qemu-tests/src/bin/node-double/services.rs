@@ -35,7 +35,7 @@ const ARGUMENTS: &str = "$ARGUMENTS";
 const SERVICES: [Service; 4] = [
     Service {
         unit: "etcd.service",
-        program: "/opt/kubernetes/etcd",
+        program: "etcd",
         arguments: &[ARGUMENTS],
         environment: Some("/etc/etcd/etcd.env"),
         folder: "/var/lib/etcd",
@@ -174,22 +174,26 @@ fn spawn(service: &Service) -> anyhow::Result<Child> {
     std::fs::create_dir_all(service.folder)?;
     let log = format!("/var/log/{}.log", service.unit);
     let log = File::options().create(true).append(true).open(log)?;
-    let mut command = Command::from(clock::command(service.program));
+    let variables = service
+        .environment
+        .map(|path| std::fs::read_to_string(path).with_context(|| path.to_owned()));
+    let variables = variables.transpose()?.unwrap_or_default();
+    let program = match service.program.starts_with('/') {
+        true => service.program.to_owned(),
+        false => crate::image::by_path(service.program, &variables),
+    };
+    let mut command = Command::from(clock::command(&program));
     command
         .env_clear()
         .env("PATH", "/usr/sbin:/usr/bin")
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log);
-    if let Some(path) = service.environment {
-        let text = std::fs::read_to_string(path).with_context(|| path.to_owned())?;
-        let pairs = text.lines().filter_map(|line| line.split_once('='));
-        let pairs = pairs.map(|(name, value)| (name, value.trim_matches('"')));
-        for (name, value) in pairs {
-            match service.arguments {
-                [ARGUMENTS] if name == "ARGUMENTS" => drop(command.args(value.split(' '))),
-                _ => drop(command.env(name, value)),
-            }
+    for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
+        let value = value.trim_matches('"');
+        match service.arguments {
+            [ARGUMENTS] if name == "ARGUMENTS" => drop(command.args(value.split(' '))),
+            _ => drop(command.env(name, value)),
         }
     }
     let words = service.arguments.iter().filter(|word| **word != ARGUMENTS);

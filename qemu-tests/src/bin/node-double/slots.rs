@@ -7,7 +7,8 @@ use anyhow::Context;
 use qemu_tests::put;
 use serde_json::{Value, json};
 
-/// On the disk, where a story has asked for them: `running`, `other`, `next` while that is ordered, and `broken` where that does not start.
+/// On the disk, where a story has asked for them: `running`, `other`, `next` while that is ordered, `broken` where that does not start, and
+/// `has-VERSION` with what its os-release says of Kubernetes and etcd.
 const SLOTS: &str = "/var/slots";
 
 const RECEIVED: &str = "/var/lib/machined/release/received.json";
@@ -39,7 +40,11 @@ pub(crate) fn boot() -> anyhow::Result<()> {
     for (path, text) in [
         (
             "/run/os-release",
-            format!("IMAGE_VERSION={running}\n").as_str(),
+            format!(
+                "IMAGE_VERSION={running}\n{}",
+                slot(&format!("has-{running}")).unwrap_or_default()
+            )
+            .as_str(),
         ),
         (
             "/sys/firmware/efi/efivars/LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",

@@ -14,6 +14,18 @@ pub(super) fn said(state: &str, why: &str) -> String {
     }
 }
 
+/// Which of several it is at.
+pub(super) fn step(rollout: &Rollout) -> Option<String> {
+    let step = rollout
+        .steps
+        .get(usize::try_from(rollout.step).ok()?.checked_sub(1)?)?;
+    Some(format!(
+        "{} of {}, {step}",
+        rollout.step,
+        rollout.steps.len()
+    ))
+}
+
 /// How far it is, who is next and what holds it.
 pub(crate) fn line(rollout: &Rollout) -> String {
     let next = match rollout.next.as_str() {
@@ -21,8 +33,11 @@ pub(crate) fn line(rollout: &Rollout) -> String {
         next => format!(", {next} is next"),
     };
     format!(
-        "rollout of {}: {} of {} done{next}; {}",
+        "rollout of {}{}: {} of {} done{next}; {}",
         rollout.version,
+        step(rollout)
+            .map(|step| format!(", step {step}"))
+            .unwrap_or_default(),
         rollout.done,
         rollout.total,
         said(&rollout.state, &rollout.message)
@@ -67,6 +82,9 @@ fn machines(rollout: &Rollout) -> String {
             .to_vec()
     });
     let mut text = table(&["NODE", "ROLE", "VERSION", "STATE", "NOTE"], rows);
+    if !rollout.steps.is_empty() {
+        text += &format!("\nsteps: {}\n", rollout.steps.join(", "));
+    }
     if !rollout.others.is_empty() {
         text += &format!(
             "\nwithout an agent, and left alone: {}\n",
@@ -86,6 +104,8 @@ pub(crate) fn summary(rollout: &Rollout) -> Value {
         "done": rollout.done,
         "total": rollout.total,
         "next": rollout.next,
+        "steps": rollout.steps,
+        "step": rollout.step,
         "by": rollout.by,
         "since": time::shown(rollout.ordered_ms),
         "leader": rollout.leader,

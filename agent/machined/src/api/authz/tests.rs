@@ -61,10 +61,12 @@ fn every_method_has_the_role_stated_here() {
                 "ApplyConfig" | "ConfirmConfig" | "GetConfig" | "RollbackConfig" | "Bootstrap"
                 | "Kubeconfig" | "EtcdRemoveMember" | "EtcdSnapshot" | "EtcdBackup" | "EtcdAlarms"
                 | "EtcdLeave" | "EtcdJoin" | "EtcdRecover" | "CreateToken" | "ListTokens"
-                | "DeleteToken" | "PrepareUpgrade" | "Upgrade" | "Reset" | "DeleteNode",
+                | "DeleteToken" | "PrepareUpgrade" | "Upgrade" | "RaiseMinor" | "Reset"
+                | "DeleteNode",
             ) => ADMIN,
             ("machine.v1.MachineService", "SignCertificate") => Access::Machine,
-            ("machine.v1.RolloutService", "GetRollout") => READER,
+            ("machine.v1.MachineService", "GetMinors")
+            | ("machine.v1.RolloutService", "GetRollout") => READER,
             ("machine.v1.RolloutService", "PauseRollout" | "AbortRollout") => OPERATOR,
             ("machine.v1.RolloutService", "StartRollout" | "ResumeRollout" | "GetRelease") => ADMIN,
             _ => panic!("{path}: say who may call it"),

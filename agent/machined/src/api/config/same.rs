@@ -1,6 +1,7 @@
 //! What a new config cannot change under a machine that runs.
 
-use machine_config::{Bundle, ClusterSecrets};
+use machine_config::{Bundle, ClusterSecrets, MachineConfig, problems_with};
+use machine_node::ledger::Ledger;
 use machine_pki::AuthorityKind;
 use machine_plan::render;
 use tonic::Status;
@@ -68,6 +69,53 @@ pub(super) fn same_etcd(old: &Bundle, new: &Bundle, tried: bool) -> Result<(), S
         _ => return Ok(()),
     };
     Err(convert::conflict("cluster.image", message, hint))
+}
+
+/// An API server in a cluster leaves no minor out. And a document that names an older Kubernetes than the machine has been raised to is
+/// judged by what runs. Both configs are as they would be run.
+pub(super) fn same_kubernetes(
+    ledger: &Ledger,
+    old: &MachineConfig,
+    (new, text): (&MachineConfig, &str),
+) -> Result<(), Status> {
+    const FIELD: &str = "cluster.kubernetesVersion";
+    let (has, named, would) = (
+        old.api_server_version(),
+        new.configured_version(),
+        new.api_server_version(),
+    );
+    if ledger.pins().hold_kubernetes()
+        && old.role().is_control_plane()
+        && would.minor() > has.minor() + 1
+    {
+        let message =
+            format!("kube-apiserver would go from {has} to {would}, and leave a minor out");
+        let hint = format!(
+            "machinectl rollout start --kubernetes {} takes the cluster through all of them",
+            would.minor_alone()
+        );
+        return Err(convert::conflict(FIELD, message, &hint));
+    }
+    let raised = named.minor() < would.minor() && ledger.misfit(new).is_none();
+    let problems = if raised {
+        problems_with(text.as_bytes(), named, would)
+    } else {
+        Vec::new()
+    };
+    match problems.is_empty() {
+        true => Ok(()),
+        false => {
+            let message = format!(
+                "this machine runs Kubernetes {would}: {}",
+                problems.join("; ")
+            );
+            Err(convert::conflict(
+                FIELD,
+                message,
+                &format!("name {}", would.minor_alone()),
+            ))
+        }
+    }
 }
 
 /// Whoever believes the old authorities would not believe the new ones, nor be believed: people, nodes, etcd.

@@ -2,10 +2,10 @@
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
-use machine_node::image;
 use machine_node::release::{self, System};
 use machine_pki::{PublicKeys, Signed};
 use machine_plan::machine_order::MachineVerb;
+use machine_plan::minors::Has;
 use machine_plan::release::{Here, Manifest, Version, refusals};
 use machined_proto::v1;
 use machined_proto::v1::prepare_upgrade_request::Part as Sent;
@@ -48,7 +48,7 @@ impl Machine {
         };
         let dry_run = wish.dry_run;
         let system = self.parts.control.system();
-        let judged = self.judged(wish, &system);
+        let judged = self.judged(wish, &system).await;
         let object = judged.as_ref().map_or_else(
             |_| "no release".to_owned(),
             |(manifest, _)| manifest.version.to_string(),
@@ -112,7 +112,7 @@ impl Machine {
     }
 
     /// What it is, and what speaks against it.
-    fn judged(
+    async fn judged(
         &self,
         wish: v1::UpgradeWish,
         system: &System,
@@ -142,14 +142,14 @@ impl Machine {
             .by(&roots, &own)
             .map_err(|e| refused(e.to_string()))?;
         let manifest = Manifest::read(believed).map_err(refused)?;
-        let etcd = machine_plan::render::embedded_etcd();
+        let pins = self.parts.ledger.pins();
         let here = Here {
             version: system.running,
             floor: system.floor,
             started_from_outside: !system.own_disk,
             trying: system.trying(),
-            kubernetes: image::kubernetes(),
-            etcd: &etcd,
+            pins: &pins,
+            api_server: self.cluster_minor(&manifest.has()).await,
             free: system.free,
             config: &entry.bundle.config,
         };
@@ -163,6 +163,38 @@ impl Machine {
             )
         }));
         Ok((manifest, found))
+    }
+
+    /// Asked only where it matters to a system with these minors.
+    async fn cluster_minor(&self, has: &Has) -> Option<u16> {
+        let entry = self.parts.ledger.current()?;
+        self.parts
+            .ledger
+            .pins()
+            .lacking(&entry.bundle.config, has, None)
+            .first()?;
+        self.parts.control.cluster_minor().await
+    }
+
+    /// Why the version beside the running one may not start, as far as minors go. Of the one that ran before they are not known.
+    async fn lacks_minors(&self, system: &System) -> Option<String> {
+        let (pins, other, entry) = (
+            self.parts.ledger.pins(),
+            system.other?,
+            self.parts.ledger.current()?,
+        );
+        match &system.other_has {
+            Some(has) => {
+                let lacking = pins.lacking(&entry.bundle.config, has, self.cluster_minor(has).await);
+                lacking.first().map(|why| format!("version {other} {why}"))
+            }
+            None => pins.were_raised_on(system.running).then(|| {
+                format!(
+                    "a minor of Kubernetes or etcd was raised since version {other} ran here: machinectl upgrade with its release goes \
+                     back, if that has the minor"
+                )
+            }),
+        }
     }
 
     /// Restarts the machine with the other version that is here.
@@ -190,7 +222,7 @@ impl Machine {
                 "version {version} is older than {}, below which nobody goes back",
                 system.floor
             )),
-            Some(other) if other == version => None,
+            Some(other) if other == version => self.lacks_minors(&system).await,
             Some(other) => Some(format!(
                 "version {version} is not here: {other} is beside {}",
                 system.running

@@ -2,7 +2,8 @@
 
 use std::str::FromStr;
 
-use machine_plan::rollout::{Options, Rollout, State};
+use machine_plan::minors::Part;
+use machine_plan::rollout::{Goal, Options, Rollout, State};
 use machined_proto::v1;
 
 use crate::rollout::orders::Started;
@@ -35,12 +36,28 @@ pub(super) fn options(given: &v1::RolloutOptions) -> Result<Options, String> {
     })
 }
 
+pub(super) fn goal(kubernetes: &str, etcd: &str) -> Result<Goal, String> {
+    let minor = |field: &str, part: Part, text: &str| {
+        (!text.is_empty())
+            .then(|| part.minor(text).map_err(|why| format!("{field}: {why}")))
+            .transpose()
+    };
+    Ok(Goal {
+        kubernetes: minor("kubernetes", Part::ApiServer, kubernetes)?,
+        etcd: minor("etcd", Part::Etcd, etcd)?,
+        release: None,
+    })
+}
+
 /// Without its machines.
 pub(in crate::api) fn summary(rollout: &Rollout) -> v1::Rollout {
     let (options, count) = (&rollout.options, |count: usize| {
         u32::try_from(count).unwrap_or(u32::MAX)
     });
+    let (steps, at) = rollout.route();
     v1::Rollout {
+        step: count((at + 1).min(steps.len())),
+        steps,
         version: rollout.version.to_string(),
         state: rollout.phase.word().to_owned(),
         message: rollout.message.clone(),

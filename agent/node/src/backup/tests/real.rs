@@ -122,6 +122,7 @@ impl Lab {
 
     async fn take(&self, change: impl FnOnce(&mut Job)) -> RunEnd {
         let mut job = Job {
+            programs: None,
             began: 0,
             member: self.own.id,
             machine: "cp1".to_owned(),

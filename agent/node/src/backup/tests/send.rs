@@ -25,6 +25,7 @@ fn job(keep: usize) -> Job {
         recipients: Vec::new(),
     };
     Job {
+        programs: None,
         began: 0,
         member: MemberId(7),
         machine: "cp1".to_owned(),

@@ -89,9 +89,11 @@ mod real {
                     line => lab.here(line) + "\n",
                 })
                 .collect::<String>();
-            let program = etcd_program().display().to_string();
-            lab.bench
-                .put(ETCD, &unit.replace("/usr/bin/etcd", &program));
+            let path = format!(
+                "Environment=PATH={}\nExecStart=",
+                etcd_program().parent().unwrap().display()
+            );
+            lab.bench.put(ETCD, &unit.replace("ExecStart=", &path));
             lab
         }
 

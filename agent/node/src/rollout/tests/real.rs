@@ -44,6 +44,7 @@ async fn listed(client: &KubeClient) -> Rollout {
     })
     .await;
     let order = Order {
+        goal: Default::default(),
         version: "1.2.0".parse().unwrap(),
         digest: String::new(),
         by: "ann".to_owned(),

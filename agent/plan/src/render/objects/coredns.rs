@@ -98,7 +98,7 @@ fn corefile(config: &MachineConfig) -> Value {
 /// while its node is cut off, and before the first workload is there.
 fn daemon_set(config: &MachineConfig) -> Value {
     let version = *config.kubernetes_version();
-    let program = images::component(config.component_source(), NAME, version);
+    let program = images::on_any_node(config, NAME, version);
     let mut container = container(program.image);
     container["command"] = json!([program.path]);
     container["imagePullPolicy"] = program.pull_policy.into();

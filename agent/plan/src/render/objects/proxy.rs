@@ -89,8 +89,7 @@ fn configuration(config: &MachineConfig) -> Value {
 }
 
 fn daemon_set(config: &MachineConfig) -> Value {
-    let source = config.component_source();
-    let mut program = images::component(source, NAME, *config.kubernetes_version());
+    let mut program = images::on_any_node(config, NAME, *config.kubernetes_version());
     if !program.from_host {
         program.path = format!("/usr/local/bin/{NAME}");
     }

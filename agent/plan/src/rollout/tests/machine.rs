@@ -6,6 +6,7 @@ use machine_config::Role;
 
 use super::super::{Answer, Open, Report, Trial};
 use crate::judge::{Evidence, Terms, Verdict};
+use crate::minors::{Minors, Part, Raise, Runs};
 use crate::release::Version;
 
 /// What is wrong with one.
@@ -21,6 +22,8 @@ pub(super) enum Sickness {
     Budget,
     /// The new version does not take its config.
     Config,
+    /// Its API server is never ready with a new minor.
+    ApiServer,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +57,8 @@ pub(super) struct Simulated {
     /// It was ordered, is not well again, and no person has said to go on.
     pub taken: bool,
     pub restarts: u32,
+    /// What it is being raised to, and when that answers; a kubelet does at its next start.
+    pub raising: Option<(Raise, u64)>,
 }
 
 pub(super) fn old() -> Version {
@@ -64,11 +69,24 @@ pub(super) fn new() -> Version {
     "1.2.0".parse().unwrap()
 }
 
+const fn at(minor: u16) -> Runs {
+    Runs {
+        desired: minor,
+        answers: Some(minor),
+    }
+}
+
 impl Simulated {
     pub fn new(name: String, role: Role, pace: u64) -> Self {
+        let parts = Part::ALL.into_iter().filter(|part| part.is_of(role));
+        let runs = |part| (part, if part == Part::Etcd { at(6) } else { at(35) });
         let report = Report {
             boot: "0".to_owned(),
             running: old(),
+            minors: Some(Minors {
+                parts: parts.map(runs).collect(),
+                ..Minors::default()
+            }),
             ..Report::default()
         };
         Self {
@@ -81,6 +99,7 @@ impl Simulated {
             tries: false,
             taken: false,
             restarts: 0,
+            raising: None,
         }
     }
 
@@ -122,6 +141,7 @@ impl Simulated {
                 self.report.other = Some(new());
                 Answer::Prepared(generation)
             }
+            Life::Up { .. } => Answer::Prepared(generation),
             _ => Answer::NotNow("the connection broke".to_owned()),
         }
     }
@@ -137,6 +157,49 @@ impl Simulated {
         };
         (self.life, self.taken) = (Life::Draining { until: now + takes }, true);
         Answer::Accepted
+    }
+
+    pub fn minor(&self, part: Part) -> Option<u16> {
+        Some(self.report.minors.as_ref()?.parts.get(&part)?.desired)
+    }
+
+    fn runs(&mut self, part: Part, runs: Runs) {
+        self.report
+            .minors
+            .as_mut()
+            .unwrap()
+            .parts
+            .insert(part, runs);
+    }
+
+    pub fn raise(&mut self, raise: Raise, now: u64) -> Answer {
+        if !self.is_well(now) {
+            return Answer::NotNow("it is not here".to_owned());
+        }
+        let until = now + self.pace / 3;
+        (self.raising, self.taken) = (Some((raise, until)), true);
+        self.report.minors.as_mut().unwrap().went_back = None;
+        if raise.part == Part::Kubelet {
+            self.life = Life::Draining { until };
+        } else {
+            self.life = Life::Up { from: until };
+            self.runs(
+                raise.part,
+                Runs {
+                    desired: raise.minor,
+                    answers: None,
+                },
+            );
+        }
+        Answer::Accepted
+    }
+
+    fn end_raise(&mut self, raise: Raise) {
+        let fails = self.sick == Some(Sickness::ApiServer) && raise.part == Part::ApiServer;
+        self.runs(raise.part, at(raise.minor - u16::from(fails)));
+        self.report.minors.as_mut().unwrap().went_back =
+            fails.then(|| "it does not listen".to_owned());
+        self.raising = None;
     }
 
     pub fn call_off(&mut self, now: u64, why: &str) {
@@ -157,6 +220,12 @@ impl Simulated {
 
     /// `hears`: whether a control plane that answered before answers.
     pub fn live(&mut self, now: u64, hears: bool) {
+        if let Some((raise, _)) = self
+            .raising
+            .filter(|(raise, until)| raise.part != Part::Kubelet && *until <= now && self.is_on())
+        {
+            self.end_raise(raise);
+        }
         match self.life {
             Life::Draining { until } if until <= now && self.sick == Some(Sickness::Budget) => {
                 self.call_off(now, "the disruption budget web needs 2 healthy pods");
@@ -167,7 +236,7 @@ impl Simulated {
                 } else {
                     now + self.pace
                 };
-                (self.life, self.tries) = (Life::Off { until }, true);
+                (self.life, self.tries) = (Life::Off { until }, self.raising.is_none());
                 self.restarts += 1;
             }
             Life::Off { until } if until <= now => self.boot(now),
@@ -179,6 +248,9 @@ impl Simulated {
     fn boot(&mut self, now: u64) {
         (self.report.boot, self.report.called_off) = (now.to_string(), None);
         self.life = self.up(now);
+        if let Some((raise, _)) = self.raising {
+            self.end_raise(raise);
+        }
         if std::mem::take(&mut self.tries) {
             (self.report.running, self.report.other) = (new(), Some(old()));
             self.life = Life::Trying { since: now };

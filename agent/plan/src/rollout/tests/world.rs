@@ -8,6 +8,7 @@ use machine_config::Role;
 
 use super::super::*;
 use super::machine::{Simulated, new};
+use crate::minors::{Part, Raise};
 
 /// Seconds between two looks.
 pub(super) const LOOK: u64 = 5;
@@ -45,6 +46,7 @@ pub(super) fn order(options: Options) -> Order {
     Order {
         version: new(),
         digest: "0a".repeat(32),
+        goal: Goal::default(),
         by: "ann".to_owned(),
         ordered_ms: 0,
         options,
@@ -93,7 +95,11 @@ pub(super) fn begin(
 
 impl World {
     pub fn new(machines: Vec<Simulated>, options: Options, seed: u64) -> Self {
-        let record = begin(&machines, order(options), None).unwrap();
+        Self::ordered(machines, order(options), seed)
+    }
+
+    pub fn ordered(machines: Vec<Simulated>, order: Order, seed: u64) -> Self {
+        let record = begin(&machines, order, None).unwrap();
         let agents = BTreeMap::new();
         Self {
             now: 0,
@@ -297,14 +303,48 @@ impl World {
                     .call_off(now, "the rollout is aborted"),
                 Effect::Upgrade { machine } => {
                     self.may_begin(&machine);
-                    agent
-                        .answers
-                        .insert(machine.clone(), self.machine(&machine).upgrade(now));
+                    let known = self
+                        .record
+                        .machines
+                        .iter()
+                        .find(|one| one.name == machine)
+                        .unwrap();
+                    let answer = match self.record.raise_of(known) {
+                        Some(raise) => {
+                            self.may_raise(raise);
+                            self.machine(&machine).raise(raise, now)
+                        }
+                        None => self.machine(&machine).upgrade(now),
+                    };
+                    agent.answers.insert(machine.clone(), answer);
                     self.ordered.push((machine, now));
                 }
             }
         }
         self.survives()
+    }
+
+    /// What must hold whenever a part is raised: the version skew policy, and that no control plane could still fall back.
+    fn may_raise(&self, raise: Raise) {
+        for one in self.machines.iter().filter(|one| one.role != Role::Worker) {
+            assert_eq!(
+                (one.report.running, &one.report.trial),
+                (new(), &Trial::Over),
+                "{raise} before {} is kept",
+                one.name
+            );
+            let (part, behind) = match raise.part {
+                Part::Etcd => (Part::Etcd, 1),
+                Part::ApiServer => (Part::Controllers, 1),
+                Part::Controllers | Part::Kubelet => (Part::ApiServer, 0),
+            };
+            let own = one.minor(part);
+            assert!(
+                own.is_none_or(|own| own + behind >= raise.minor),
+                "{raise} while {} has {part:?} {own:?}",
+                one.name
+            );
+        }
     }
 
     /// What must hold whenever a machine is ordered.

@@ -1,0 +1,80 @@
+//! Resources of Kubernetes' API that a minor no longer serves, by the table that `image/flags.sh` writes.
+
+/// `GROUP/VERSION RESOURCE KIND MINOR…`
+const APIS: &str = include_str!("known/apis.txt");
+
+/// A version of a resource that the minor before has served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemovedApi {
+    /// Such as `scheduling.k8s.io/v1alpha1`.
+    pub api_version: &'static str,
+    /// In a path.
+    pub resource: &'static str,
+    /// In a manifest.
+    pub kind: &'static str,
+    /// Whether both minors serve it in another version. Without one, its objects cannot be read any more.
+    pub lives_on: bool,
+    /// Whether nothing else is served in that version.
+    pub with_its_version: bool,
+}
+
+/// Those of this minor of Kubernetes 1. None where it is not in the table.
+#[must_use]
+pub fn removed_apis(minor: u16) -> Vec<RemovedApi> {
+    let rows = |minor: u16| -> Vec<[&'static str; 3]> {
+        let row = |line: &'static str| {
+            let mut words = line.split(' ');
+            let row = [words.next()?, words.next()?, words.next()?];
+            words.any(|word| word.parse() == Ok(minor)).then_some(row)
+        };
+        APIS.lines().filter_map(row).collect()
+    };
+    let (before, now) = (rows(minor.saturating_sub(1)), rows(minor));
+    let group = |api_version: &'static str| api_version.split('/').next();
+    let removed = before
+        .iter()
+        .filter(|row| !now.is_empty() && !now.contains(row));
+    removed
+        .map(|&[api_version, resource, kind]| RemovedApi {
+            api_version,
+            resource,
+            kind,
+            lives_on: now.iter().any(|other| {
+                (group(other[0]), other[1]) == (group(api_version), resource)
+                    && before.contains(other)
+            }),
+            with_its_version: now.iter().all(|other| other[0] != api_version),
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_are_lost_only_where_no_version_is_in_both_minors() {
+        let lost = |minor| {
+            let all = removed_apis(minor).into_iter().filter(|api| !api.lives_on);
+            all.map(|api| format!("{} {}", api.api_version, api.resource))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(lost(36), ["scheduling.k8s.io/v1alpha1 workloads"]);
+        assert_eq!(
+            lost(37),
+            [
+                "scheduling.k8s.io/v1alpha2 podgroups",
+                "scheduling.k8s.io/v1alpha2 workloads"
+            ]
+        );
+        assert!(
+            removed_apis(37)
+                .iter()
+                .any(|api| api.kind == "ServiceCIDR" && api.lives_on)
+        );
+        assert_eq!(
+            (removed_apis(35), removed_apis(38)),
+            (Vec::new(), Vec::new())
+        );
+    }
+}

@@ -1,0 +1,182 @@
+//! Minors of Kubernetes and etcd: told, and raised. A raise is a word in the ledger, which the loop carries out.
+
+use machine_config::{KubernetesVersion, problems_with};
+use machine_node::boot;
+use machine_node::ledger::Entry;
+use machine_plan::machine_order::MachineVerb;
+use machine_plan::minors::{Image, Part, Raise};
+use machined_proto::v1;
+use tonic::Status;
+
+use super::{Machine, power};
+use crate::api::audit::Record;
+use crate::api::peer::Peer;
+use crate::api::{convert, document};
+
+impl Machine {
+    pub(super) async fn minors(&self) -> v1::GetMinorsResponse {
+        let ledger = &self.parts.ledger;
+        let has = ledger.image().map(Image::has).unwrap_or_default();
+        let (current, mut parts) = (ledger.current(), Vec::new());
+        for part in Part::ALL {
+            if let Some(desired) = current
+                .as_ref()
+                .and_then(|entry| part.of(&entry.bundle.config))
+            {
+                let answers = self.parts.control.answers(part).await;
+                parts.push(v1::PartMinor {
+                    part: part.word().to_owned(),
+                    desired: desired.into(),
+                    answers: answers.map_or(0, Into::into),
+                });
+            }
+        }
+        v1::GetMinorsResponse {
+            kubernetes: has.kubernetes.into_iter().map(Into::into).collect(),
+            etcd: has.etcd.into_iter().map(Into::into).collect(),
+            parts,
+            went_back: ledger.pins().went_back.unwrap_or_default(),
+        }
+    }
+
+    pub(super) async fn raise(
+        &self,
+        peer: &Peer,
+        request: v1::RaiseMinorRequest,
+    ) -> Result<v1::RaiseMinorResponse, Status> {
+        let (raise, mode) = asked(&request).map_err(Status::invalid_argument)?;
+        let (ledger, control) = (&self.parts.ledger, &self.parts.control);
+        let entry = ledger
+            .current()
+            .ok_or_else(|| Status::failed_precondition("there is no config"))?;
+        let (config, mut answer) = (&entry.bundle.config, v1::RaiseMinorResponse::default());
+        // Nothing is to do where it is there, or has no such part.
+        let Some(from) = raise.part.of(config).filter(|from| *from < raise.minor) else {
+            return Ok(answer);
+        };
+        if mode != v1::RaiseMode::Ask {
+            answer
+                .refused
+                .extend(raise.refusal(config, &ledger.image().map(Image::has).unwrap_or_default()));
+        }
+        answer
+            .refused
+            .extend(self.objections(&entry, raise, from).await?);
+        if mode == v1::RaiseMode::Ask || !answer.refused.is_empty() {
+            return Ok(answer);
+        }
+        self.is_steady().map_err(Status::failed_precondition)?;
+        if raise.wants_copy() && config.has_etcd_member() {
+            match control
+                .has_fresh_copy()
+                .await
+                .map_err(Status::unavailable)?
+            {
+                Ok(true) => {}
+                Ok(false) => "etcd's data is being copied".clone_into(&mut answer.waits),
+                Err(why) => answer
+                    .refused
+                    .push(format!("etcd's data was not copied: {why}")),
+            }
+        }
+        if mode == v1::RaiseMode::Raise && answer == v1::RaiseMinorResponse::default() {
+            self.take_step(peer, (raise, from), &request).await?;
+        }
+        Ok(answer)
+    }
+
+    /// Of the config and of the cluster. Of a minor that this agent has not heard of, the config says nothing.
+    async fn objections(
+        &self,
+        entry: &Entry,
+        raise: Raise,
+        from: u16,
+    ) -> Result<Vec<String>, Status> {
+        let known = |minor| KubernetesVersion::of_minor(&raise.part.version(minor));
+        let mut found = match known(from).zip(known(raise.minor)) {
+            Some((from, to)) => {
+                let text = entry.text.clone();
+                document::blocking(move || problems_with(text.expose().as_bytes(), from, to))
+                    .await?
+            }
+            None => Vec::new(),
+        };
+        if raise.part == Part::ApiServer {
+            found.extend(
+                self.parts
+                    .control
+                    .objections(from, raise.minor)
+                    .await
+                    .map_err(Status::unavailable)?,
+            );
+        }
+        Ok(found)
+    }
+
+    /// What goes back by itself must not find a later minor.
+    fn is_steady(&self) -> Result<(), &'static str> {
+        let (ledger, system) = (&self.parts.ledger, self.parts.control.system());
+        match () {
+            () if system.on_trial || system.trying().is_some() => {
+                Err("this machine has yet to prove itself with what it was started with")
+            }
+            () if ledger.pending_try().is_some() => Err("a config is being tried here"),
+            () if self.parts.orders.open().is_some() => Err("this machine goes down"),
+            () if ledger.pins().tries_api_server() => {
+                Err("its API server has yet to be ready with its last minor")
+            }
+            () => Ok(()),
+        }
+    }
+
+    async fn take_step(
+        &self,
+        peer: &Peer,
+        (raise, from): (Raise, u16),
+        request: &v1::RaiseMinorRequest,
+    ) -> Result<(), Status> {
+        let mut reboot = power::order(
+            peer,
+            MachineVerb::Reboot,
+            (request.drain_seconds, request.budget_seconds, false),
+        )?;
+        reboot.strict_drain = true;
+        let (ledger, system) = (
+            self.parts.ledger.clone(),
+            self.parts.control.system().running,
+        );
+        let raised = document::blocking(move || {
+            ledger.change_pins(|pins| pins.raised(raise, from, (system, &boot::boot_id())))
+        })
+        .await?;
+        let record = Record::new(peer, "RaiseMinor").object(raise.to_string());
+        self.written_down(record, raised.map_err(|e| convert::ledger(&e)), |_| None)
+            .await?;
+        self.parts.board.emit(
+            "upgrade",
+            raise.to_string(),
+            format!("is ordered by {}", peer.by()),
+        );
+        self.parts.wake.wake();
+        if raise.part == Part::Kubelet {
+            self.give(Record::new(peer, "Reboot"), reboot).await?;
+        }
+        Ok(())
+    }
+}
+
+fn asked(request: &v1::RaiseMinorRequest) -> Result<(Raise, v1::RaiseMode), String> {
+    let part = request.part.parse().map_err(|why| format!("part: {why}"))?;
+    let minor = u8::try_from(request.minor)
+        .map_err(|_| format!("minor is {}, more than {}", request.minor, u8::MAX))?;
+    match request.mode() {
+        v1::RaiseMode::Unspecified => Err("mode: ASK, PREPARE or RAISE".to_owned()),
+        mode => Ok((
+            Raise {
+                part,
+                minor: minor.into(),
+            },
+            mode,
+        )),
+    }
+}

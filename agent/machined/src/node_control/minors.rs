@@ -1,0 +1,48 @@
+//! What raising a minor needs, by the last look.
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use machine_node::endpoint;
+use machine_node::minors::own_member;
+use machine_plan::minors::Part;
+
+use super::NodeControl;
+use crate::api::control::Raises;
+
+impl Raises for NodeControl {
+    fn answers(&self, part: Part) -> BoxFuture<'_, Option<u16>> {
+        async move {
+            let (entry, last) = (self.ledger.current()?, self.board.intermediates()?);
+            self.node
+                .answers(&entry, part, (&last.desired, &last.observed))
+                .await
+        }
+        .boxed()
+    }
+
+    fn cluster_minor(&self) -> BoxFuture<'_, Option<u16>> {
+        async { endpoint::minor(&*self.ledger.current()?).await }.boxed()
+    }
+
+    fn objections(&self, from: u16, to: u16) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        async move {
+            let entry = self.ledger.current().ok_or("there is no config")?;
+            self.node.objections(&entry, from, to).await
+        }
+        .boxed()
+    }
+
+    fn has_fresh_copy(&self) -> BoxFuture<'_, Result<Result<bool, String>, String>> {
+        async {
+            let (entry, last) = self
+                .ledger
+                .current()
+                .zip(self.board.intermediates())
+                .ok_or("there is no config")?;
+            let own = own_member(&last.desired, &last.observed)
+                .ok_or("etcd does not list this machine's member")?;
+            Ok(self.node.has_fresh_copy(&entry, own.id).await)
+        }
+        .boxed()
+    }
+}

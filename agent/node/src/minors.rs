@@ -1,0 +1,126 @@
+//! What the programs say of their own minors, and what the cluster has against a later one.
+
+use std::time::Duration;
+
+use machine_config::removed_apis;
+use machine_plan::desired::Desired;
+use machine_plan::membership::Member;
+use machine_plan::minors::{Part, minor_of, skew};
+use machine_plan::observed::Observed;
+use machine_plan::render::CONTROLLERS;
+use serde_json::Value;
+
+use crate::kube::{Error, KubeClient};
+use crate::ledger::Entry;
+use crate::rollout::cluster;
+use crate::{Node, pods, retire};
+
+const ANSWERS: Duration = Duration::from_secs(5);
+
+/// Objects of one resource that are named.
+const NAMED: usize = 5;
+
+pub(crate) async fn of_api_server(client: &KubeClient) -> Option<u16> {
+    let said = tokio::time::timeout(ANSWERS, client.get::<Value>("/version")).await;
+    minor_of(said.ok()?.ok()?["gitVersion"].as_str()?)
+}
+
+/// This machine's member of etcd, as a look has seen it.
+pub fn own_member<'a>(desired: &Desired, observed: &'a Observed) -> Option<&'a Member> {
+    observed
+        .etcd
+        .members
+        .seen()?
+        .iter()
+        .find(|one| one.peer_urls.contains(&desired.etcd.peer_url))
+}
+
+impl Node {
+    pub(crate) async fn api_server_minor(&self, entry: &Entry) -> Option<u16> {
+        of_api_server(&self.kube.client(&self.access(entry)).ok()?).await
+    }
+
+    /// The minor that a part runs with, where it answers. Controllers tell nobody theirs: it is their manifests' once the pods of
+    /// these have begun and listen, for kubelet ends the pod of before first.
+    pub async fn answers(
+        &self,
+        entry: &Entry,
+        part: Part,
+        (desired, observed): (&Desired, &Observed),
+    ) -> Option<u16> {
+        match part {
+            Part::Etcd => minor_of(
+                &observed
+                    .etcd
+                    .told
+                    .get(&own_member(desired, observed)?.id)?
+                    .version,
+            ),
+            Part::ApiServer => self.api_server_minor(entry).await,
+            Part::Controllers => {
+                for ((name, port), wanted) in CONTROLLERS.into_iter().zip(&desired.controllers) {
+                    if !pods::has_begun(desired.pod_logs(), (name, &desired.hostname), wanted)
+                        || !retire::listens(port).await
+                    {
+                        return None;
+                    }
+                }
+                desired.minor(part)
+            }
+            Part::Kubelet => minor_of(&observed.kube.node.seen()?.kubelet_version),
+        }
+    }
+
+    /// Why the cluster's API servers cannot go from one minor to another: nodes that would stay behind, and objects that would be lost.
+    pub async fn objections(
+        &self,
+        entry: &Entry,
+        from: u16,
+        to: u16,
+    ) -> Result<Vec<String>, String> {
+        let client = self.kube.client(&self.access(entry))?;
+        let mut found = skew::against(to, &cluster::kubelets(&client).await?);
+        for minor in from + 1..=to {
+            for api in removed_apis(minor).into_iter().filter(|api| !api.lives_on) {
+                let what = format!("{} of {}", api.resource, api.api_version);
+                let list = match client
+                    .get::<Value>(&format!(
+                        "/apis/{}/{}?limit={NAMED}",
+                        api.api_version, api.resource
+                    ))
+                    .await
+                {
+                    Err(Error::Refused { code: 404, .. }) => continue,
+                    list => list.map_err(|e| format!("cannot list {what}: {e}"))?,
+                };
+                let name = |object: &Value| {
+                    let words = ["namespace", "name"]
+                        .iter()
+                        .filter_map(|key| object["metadata"][key].as_str());
+                    words.collect::<Vec<_>>().join("/")
+                };
+                let names: Vec<_> = list["items"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .map(name)
+                    .collect();
+                let more = if list["metadata"]["continue"]
+                    .as_str()
+                    .is_some_and(|token| !token.is_empty())
+                {
+                    " and more"
+                } else {
+                    ""
+                };
+                if !names.is_empty() {
+                    found.push(format!(
+                        "Kubernetes v1.{minor} cannot read {what}: delete {}{more}",
+                        names.join(", ")
+                    ));
+                }
+            }
+        }
+        Ok(found)
+    }
+}
