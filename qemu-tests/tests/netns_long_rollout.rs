@@ -28,17 +28,6 @@ metadata: {name: db}
 spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
 ";
 
-fn kubectl(cluster: &mut Cluster, words: &str) -> anyhow::Result<String> {
-    let mut said = String::new();
-    cluster.until(120, words, |this, deadline| {
-        let ran = this.kubectl(&words.split(' ').collect::<Vec<_>>(), deadline)?;
-        said = ran.stdout;
-        ensure!(ran.code == 0, "{}", ran.stderr);
-        Ok(())
-    })?;
-    Ok(said)
-}
-
 #[test]
 fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Result<()> {
     let mut cluster = Cluster::with_workers("netns-long-rollout", DOUBLE, &SERVING, &["w1", "w2"])?;
@@ -49,12 +38,11 @@ fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Resu
     cluster.machinectl(&["status", "--wait", "--timeout", "10h"], 400)?;
     let objects = cluster.home().join("objects.yaml");
     put(&objects, OBJECTS)?;
-    kubectl(&mut cluster, &format!("apply -f {}", objects.display()))?;
-    kubectl(
-        &mut cluster,
+    cluster.until_kubectl(&format!("apply -f {}", objects.display()))?;
+    cluster.until_kubectl(
         r#"patch pod db-1 --subresource=status -p {"status":{"phase":"Running"}}"#,
     )?;
-    kubectl(&mut cluster, "cordon cp2")?;
+    cluster.until_kubectl("cordon cp2")?;
     cluster.cut_power("w2")?;
 
     let release = cluster.release("1.1.0", "owner")?;
@@ -86,10 +74,7 @@ fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Resu
         "a second one began"
     );
     cluster.machinectl(&["rollout", "pause", "-n", "cp3"], 60)?;
-    kubectl(
-        &mut cluster,
-        r#"patch configmap storage -p {"data":{"copies":"whole"}}"#,
-    )?;
+    cluster.until_kubectl(r#"patch configmap storage -p {"data":{"copies":"whole"}}"#)?;
     cluster.until(120, "all control planes to have the release", |this, _| {
         ensure!(
             SERVING.iter().all(|name| this.keeps_a_release(name)),
@@ -108,10 +93,8 @@ fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Resu
     cluster.power_on(&["cp1"])?;
     cluster.rebooted("w2", 300)?;
     cluster.until_rollout("5 of 5 done; done", 180)?;
-    let cordoned = kubectl(
-        &mut cluster,
-        "get nodes -o name --field-selector spec.unschedulable=true",
-    )?;
+    let cordoned =
+        cluster.until_kubectl("get nodes -o name --field-selector spec.unschedulable=true")?;
     ensure!(cordoned.trim() == "node/cp2", "cordoned are {cordoned}");
     cluster.until(120, "the release to give its room back", |this, _| {
         ensure!(
@@ -134,7 +117,7 @@ fn control_planes_go_under_requests(cluster: &mut Cluster) -> anyhow::Result<()>
     cluster.rebooted("cp2", 300)?;
     cluster.rebooted("cp3", 300)?;
     cluster.until_rollout("3 of 5 done", 300)?;
-    none_was_lost(load)
+    load.none_was_lost()
 }
 
 fn a_budget_stops_it_and_the_site_loses_its_power(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -143,7 +126,7 @@ fn a_budget_stops_it_and_the_site_loses_its_power(cluster: &mut Cluster) -> anyh
         said.contains("default/db-1") && said.contains("budget db"),
         "{said}"
     );
-    kubectl(cluster, "delete pdb db")?;
+    cluster.until_kubectl("delete pdb db")?;
     cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
     cluster.ended("w1", 180)?;
     for name in SERVING {
@@ -198,17 +181,7 @@ fn machines_of_role_etcd_go_first_and_an_aborted_rollout_is_taken_back() -> anyh
         cluster.rebooted(name, 300)?;
     }
     cluster.until_rollout("rollout of 1.1.0: 5 of 5 done; done", 300)?;
-    none_was_lost(load)?;
+    load.none_was_lost()?;
     cluster.done();
-    Ok(())
-}
-
-fn none_was_lost(load: Load) -> anyhow::Result<()> {
-    let (asked, failed) = load.end()?;
-    eprintln!("{asked} requests, {failed} failed");
-    ensure!(
-        asked > 100 && failed == 0,
-        "{failed} of {asked} requests failed"
-    );
     Ok(())
 }

@@ -147,16 +147,25 @@ impl Cluster {
 
     /// Has the documents say more in a section, before they are handed over.
     pub fn say(&self, section: &str, entry: &str) -> anyhow::Result<()> {
+        let begin = format!("\n{section}:\n");
         for node in &self.nodes {
-            let path = self.documents.join(format!("{}.yaml", node.name));
-            let text = std::fs::read_to_string(&path);
-            let text = text.with_context(|| format!("read {}", path.display()))?;
-            let begin = format!("\n{section}:\n");
-            let amended = text.replacen(&begin, &format!("{begin}{entry}"), 1);
-            ensure!(amended != text, "{} has changed its shape", path.display());
-            put(&path, &amended)?;
+            self.change(&node.name, &begin, &format!("{begin}{entry}"))?;
         }
         Ok(())
+    }
+
+    /// Has a machine's config say other words in place of these; its file.
+    pub fn change(&self, name: &str, words: &str, other: &str) -> anyhow::Result<String> {
+        let path = self.documents.join(format!("{name}.yaml"));
+        let text = std::fs::read_to_string(&path);
+        let text = text.with_context(|| format!("read {}", path.display()))?;
+        ensure!(
+            text.contains(words),
+            "{} has changed its shape",
+            path.display()
+        );
+        put(&path, &text.replacen(words, other, 1))?;
+        Ok(path.display().to_string())
     }
 
     /// A machine.
@@ -250,7 +259,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// The same, and has it come back.
+    /// Has those come back that have gone down to reboot.
+    pub fn turns_on_what_restarts(&mut self) -> anyhow::Result<()> {
+        let ended = self
+            .nodes
+            .iter_mut()
+            .filter_map(|node| node.has_ended().then(|| node.name.clone()));
+        ended
+            .collect::<Vec<_>>()
+            .iter()
+            .try_for_each(|name| self.rebooted(name, 1))
+    }
+
+    /// Waits for a machine that reboots by itself, and has it come back.
     pub fn rebooted(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
         self.ended(name, seconds)?;
         self.power_on(&[name])

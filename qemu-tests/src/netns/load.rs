@@ -40,6 +40,17 @@ impl Load {
         Self { seen, readers }
     }
 
+    /// Ends it: there were requests, and none failed.
+    pub fn none_was_lost(self) -> anyhow::Result<()> {
+        let (asked, failed) = self.end()?;
+        eprintln!("{asked} requests, {failed} failed");
+        anyhow::ensure!(
+            asked > 100 && failed == 0,
+            "{failed} of {asked} requests failed"
+        );
+        Ok(())
+    }
+
     /// How many requests there were, and how many failed.
     pub fn end(self) -> anyhow::Result<(u32, u32)> {
         self.seen.over.store(true, Ordering::Relaxed);

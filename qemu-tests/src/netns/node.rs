@@ -189,6 +189,13 @@ impl Node {
         }
     }
 
+    /// Whether it has gone down by itself, and nobody has waited for that yet.
+    pub(super) fn has_ended(&mut self) -> bool {
+        self.power
+            .as_mut()
+            .is_some_and(|power| matches!(power.child.try_wait(), Ok(Some(_))))
+    }
+
     /// A file of its own, as the host sees it.
     pub fn path(&self, path: &str) -> anyhow::Result<PathBuf> {
         let power = self.power.as_ref().context("it is off")?;

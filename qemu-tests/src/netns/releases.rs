@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use super::cluster::Cluster;
 use crate::command::run;
 use crate::put;
 
-/// Makes `$1.release` in the current folder, signed by `$2.key`.
+/// Makes `$1.release` in the current folder, signed by `$2.key`. `$3` is more of its manifest.
 const RELEASE: &str = r#"
 set -eu
 mkdir "$1"
@@ -18,7 +18,7 @@ echo "$1" >"$1/kernel.efi"
 part() { printf '{"name":"%s","bytes":%s,"sha256":"%s","to":%s}' "$2" "$(stat -c %s "$1/$2")" "$(sha256sum <"$1/$2" | cut -d' ' -f1)" "$3"; }
 id=8484680c-9521-48c6-9c11-b0720656f69e
 cat >"$1/manifest.json" <<END
-{"format": 1, "product": "machined", "architecture": "x86-64", "version": "$1", "kubernetes": "$KUBERNETES_VERSION",
+{"format": 1, "product": "machined", "architecture": "x86-64", "version": "$1", "kubernetes": "$KUBERNETES_VERSION", ${3:-}
  "etcd": "v$(etcd --version | sed -n 's/^etcd Version: //p')", "start": {"image": "EFI/a.efi", "arguments": ""},
  "parts": [$(part "$1" usr "{\"partition\": {\"type\": \"$id\", \"name\": \"usr\", \"id\": \"$id\"}}"), $(part "$1" kernel.efi '{"file": "EFI/a.efi"}')]}
 END
@@ -40,6 +40,61 @@ impl Cluster {
             put(&self.home().join(name).join("disk/slots/running"), "1.0.0")?;
         }
         Ok(())
+    }
+
+    /// Has version 1.0.0 on these machines be one with Kubernetes 1.35 and etcd 3.6 alone, and their configs name that; the file of a
+    /// release 1.1.0 that has all minors from there on. After [`Cluster::with_slots`].
+    pub fn with_old_minors(&self, names: &[&str]) -> anyhow::Result<String> {
+        let version = |folder: &str| {
+            let file = self.programs.kubernetes.join(folder).join("VERSION");
+            std::fs::read_to_string(file)
+                .map(|text| text.trim().to_owned())
+                .with_context(|| format!("{folder} is missing: run the recipe"))
+        };
+        let (oldest, between, etcd) = (version("v1.35")?, version("v1.36")?, version("v3.6")?);
+        let newest = std::env::var("KUBERNETES_VERSION")?;
+        for name in names {
+            self.plays(name, "1.0.0", (&oldest, &etcd))?;
+            self.plays(
+                name,
+                "1.1.0",
+                (
+                    &format!("{newest} {between} {oldest}"),
+                    &format!("v3.7.0 {etcd}"),
+                ),
+            )?;
+            self.change(
+                name,
+                &format!("kubernetesVersion: {newest}"),
+                "kubernetesVersion: v1.35",
+            )?;
+        }
+        let older =
+            format!(r#""olderKubernetes": ["{between}", "{oldest}"], "olderEtcd": ["{etcd}"],"#);
+        self.shell(RELEASE, &["1.1.0", "owner", &older])?;
+        Ok(format!("{}/1.1.0.release", self.home().display()))
+    }
+
+    /// Has a version say on a machine that it has these of Kubernetes and etcd, the newest first.
+    pub fn plays(
+        &self,
+        name: &str,
+        version: &str,
+        (kubernetes, etcd): (&str, &str),
+    ) -> anyhow::Result<()> {
+        let file = self
+            .home()
+            .join(name)
+            .join(format!("disk/slots/has-{version}"));
+        put(
+            &file,
+            &format!("MACHINED_KUBERNETES={kubernetes}\nMACHINED_ETCD={etcd}\n"),
+        )
+    }
+
+    /// Has the program at this path of the image end at once on a machine; with an empty path none does.
+    pub fn breaks(&self, name: &str, program: &str) -> anyhow::Result<()> {
+        put(&self.home().join(name).join("disk/slots/fails"), program)
     }
 
     /// Whether another version starts on a machine.
@@ -81,6 +136,18 @@ impl Cluster {
             },
         )?;
         eprintln!("{said}");
+        Ok(said)
+    }
+
+    /// What kubectl says to these words, once it succeeds.
+    pub fn until_kubectl(&mut self, words: &str) -> anyhow::Result<String> {
+        let mut said = String::new();
+        self.until(120, words, |this, deadline| {
+            let ran = this.kubectl(&words.split(' ').collect::<Vec<_>>(), deadline)?;
+            said = ran.stdout;
+            ensure!(ran.code == 0, "{}", ran.stderr);
+            Ok(())
+        })?;
         Ok(said)
     }
 

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Makes a node's root and becomes its first process, in namespaces of its own.
 # Of the host it has /usr and nothing else. What is on its disk is in $NODE/disk and
 # outlives its power; everything else is in memory, as on a machine of ours.
@@ -13,10 +14,17 @@ mkdir -p usr etc/kubernetes/manifests run/machined run/dbus run/credentials tmp 
 chmod 700 etc/kubernetes/manifests run/machined
 chmod 1777 tmp
 for link in bin sbin lib lib64; do ln -s "usr/$link" "$link"; done
-mount --bind -o ro /usr usr
+# Older minors, where a story has any, are where an image has them.
+if [ -d "$KUBERNETES/v3.6" ]; then
+    mkdir -p "$NODE/older/lib"
+    for program in kubernetes etcd; do ln -sfn /opt/kubernetes "$NODE/older/lib/$program"; done
+    mount -t overlay -o "ro,lowerdir=$NODE/older:/usr" none usr
+else
+    mount --bind -o ro /usr usr
+fi
 mount --bind "$NODE/disk" var
 # Copies of etcd's data leave a part of their disk free, and the host's may be fuller than a machine's. They go with the power.
-mkdir -p -m 700 var/lib/machined/backups
+install -d -m 700 var/lib/machined/backups
 mount -t tmpfs -o mode=700,size=4g none var/lib/machined/backups
 # Logs are for whoever reads about a failure: they outlive a wiped disk.
 mount --bind "$NODE/log" var/log
