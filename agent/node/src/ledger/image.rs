@@ -104,9 +104,9 @@ mod tests {
     use machine_plan::minors::Part;
 
     use super::*;
+    use crate::durable;
     use crate::ledger::Acceptance;
     use crate::testing::{Scratch, cluster::cluster};
-    use crate::{boot, durable};
 
     const KEPT: &str = r#"{"version":1,"began":35,"etcd":6,"apiServer":37,"controllers":36,"kubelet":35,"nextKubelet":[36,"an earlier boot"],
         "raisedOn":"1.2.0","apiServerBefore":36,"wentBack":null,"ofALaterRelease":true}"#;
@@ -118,7 +118,7 @@ mod tests {
             let image = Image::read(
                 "MACHINED_KUBERNETES=v1.37.3 v1.36.8 v1.35.12\nMACHINED_ETCD=v3.7.4 v3.6.18",
             );
-            Ledger::open(scratch.path(), boot::clock())
+            Ledger::open(scratch.path(), crate::boot::clock())
                 .unwrap()
                 .on_image(image)
         };
