@@ -35,17 +35,6 @@ fn two_minors_are_crossed_within_the_skew_policy_and_a_worker_that_was_off_follo
             (3, 2, 40)
         });
         machines[0].cut_power(u64::MAX);
-        for one in machines
-            .iter_mut()
-            .filter(|one| seed % 2 == 1 && one.role.is_control_plane())
-        {
-            one.report
-                .minors
-                .as_mut()
-                .unwrap()
-                .parts
-                .remove(&Part::Etcd);
-        }
         let mut world = World::ordered(machines, raising(Some(37), Some(7)), seed);
         world.kills = 50;
         assert_eq!(

@@ -64,7 +64,19 @@ pub(super) fn cluster((etcd, control_planes, workers): (u64, u64, u64)) -> Vec<S
     let of = |(name, role, count)| {
         (1..=count).map(move |n: u64| Simulated::new(format!("{name}{n}"), role, 40 + n * 37 % 200))
     };
-    roles.into_iter().flat_map(of).collect()
+    let mut all: Vec<_> = roles.into_iter().flat_map(of).collect();
+    for one in all
+        .iter_mut()
+        .filter(|one| etcd > 0 && one.role.is_control_plane())
+    {
+        one.report
+            .minors
+            .as_mut()
+            .unwrap()
+            .parts
+            .remove(&Part::Etcd);
+    }
+    all
 }
 
 fn listing(machines: &[Simulated]) -> Listing {
