@@ -91,7 +91,7 @@ conformance $FOCUS="": suite registry image qemu nextest
 minors *minors="1.36 1.35":
     for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces stories-minor; done
 
-# Rollouts from Kubernetes 1.35 and etcd 3.6 to the newest: of clusters made of namespaces, and of a booted machine. An hour once those are built.
+# Rollouts from Kubernetes 1.35 and etcd 3.6 to the newest: of clusters made of namespaces, and of a booted machine. An hour and a half once those are built.
 crossing: binaries qemu nextest
     OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just spaces namespaces-minors
     MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 \
