@@ -3,17 +3,15 @@
 //! then two of three are lost, and the cluster is recovered from what the third has. Another three go over to a release, also while requests
 //! go on. A recipe of its own, `just stories-ha`: emulated on two processors the upgrade alone takes about two hours.
 
-use std::path::{Path, PathBuf};
+use std::ops::Deref;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use qemu_tests::{Afterwards, Deadline, Image, Workshop, apply, kubectl, machinectl, release};
+use qemu_tests::{Deadline, Image, LocalCluster, Requests, Workshop, apply, release};
 
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// Where the second one is.
 const CP2: &str = "198.51.100.12";
-/// To the nodes of emulated machines, each an hour at most.
-const LONG: u64 = 3600;
 
 /// Between two questions: each one is a handshake, which an emulated machine has better uses for.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -38,7 +36,7 @@ fn until(
 #[test]
 fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("ha")?);
-    let cluster = Cluster::new(shop.path(), "ha")?;
+    let cluster = Cluster(LocalCluster::new(shop.path(), "ha")?);
     cluster.create(&image)?;
     let nodes = [
         "wait",
@@ -50,7 +48,8 @@ fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
     cluster.kubectl("cp1", &nodes)?;
     ensure!(cluster.voters("cp1")? == CONTROL_PLANES, "not three voters");
 
-    apply(shop.path(), &cluster.kubeconfig(), "work.yaml", WORK)?;
+    apply(shop.path(), &cluster.kubeconfig(), "keeps.yaml", KEEPS)?;
+    let requests = Requests::begin(&cluster)?;
     let rollout = ["rollout", "status", "statefulset/keeps", "--timeout=600s"];
     cluster.kubectl("cp1", &rollout)?;
     let keeps = cluster.keeps("cp1")?;
@@ -62,7 +61,7 @@ fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
     );
 
     let together = CONTROL_PLANES.join(",");
-    cluster.under_requests(&["reboot", "-n", &together, "--timeout", "1h"])?;
+    requests.outlast(|| cluster.machinectl(&["reboot", "-n", &together, "--timeout", "1h"]))?;
     ensure!(
         cluster.keeps("cp1")? == keeps,
         "the stateful pod is another"
@@ -82,23 +81,14 @@ fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
 #[test]
 fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("ha-upgrade")?);
-    let cluster = Cluster::new(shop.path(), "up")?;
-    let image = image.folder().display().to_string();
-    let create = ["cluster", "create", "up", "--firmware", "--image", &image];
-    cluster.machinectl(&[&create[..], &["--control-planes", "3", "--workers", "1"]].concat())?;
-    apply(shop.path(), &cluster.kubeconfig(), "work.yaml", WORK)?;
-    let asks = [
-        "wait",
-        "--for=condition=Ready",
-        "pod/asks",
-        "--timeout=600s",
-    ];
-    cluster.kubectl("cp1", &asks)?;
+    let cluster = LocalCluster::new(shop.path(), "up")?;
+    cluster.create_upgradable(&image, 3, 1)?;
+    let requests = Requests::begin(&cluster)?;
 
     let release = release("0.0.1")?;
     let together = CONTROL_PLANES.join(",");
-    let upgraded =
-        cluster.under_requests(&["upgrade", &release, "-n", &together, "--timeout", "1h"])?;
+    let upgrade = ["upgrade", &release, "-n", &together, "--timeout", "1h"];
+    let upgraded = requests.outlast(|| cluster.machinectl(&upgrade))?;
     ensure!(
         upgraded.matches("on 0.0.1 and well").count() == 3,
         "{upgraded}"
@@ -109,9 +99,8 @@ fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow:
     Ok(())
 }
 
-/// A stateful pod, and one that asks the API through its node's load balancer, over and over, and says how
-/// often it was answered and how often not: what etcd has to be asked for. Both are on the worker.
-const WORK: &str = r#"
+/// A stateful pod, on the worker.
+const KEEPS: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: keeps}
@@ -125,107 +114,20 @@ spec:
         command: [/usr/bin/sleep, "1000000"],
         volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}]}]
       volumes: [{name: usr, hostPath: {path: /usr}}]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata: {name: asks}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: view}
-subjects: [{kind: ServiceAccount, name: default, namespace: default}]
----
-apiVersion: v1
-kind: Pod
-metadata: {name: asks}
-spec:
-  hostNetwork: true
-  containers:
-  - name: main
-    image: localhost/machined/embedded:1
-    imagePullPolicy: Never
-    command:
-    - /usr/bin/sh
-    - -c
-    - |
-      # It keeps its side open until it is answered: who hangs up has its question called off.
-      cat >/tmp/ask <<'END'
-      printf 'GET /api/v1/namespaces/default HTTP/1.1\r\nHost: kubernetes\r\nAuthorization: Bearer %s\r\n' \
-        "$(cat /var/run/secrets/kubernetes.io/serviceaccount/token)"
-      printf 'Connection: close\r\n\r\n'
-      cat >/tmp/said
-      END
-      good=0 failed=0
-      while :; do
-        : >/tmp/said
-        begun=$(date +%s)
-        /usr/bin/socat -t 20 OPENSSL:127.0.0.1:7445,verify=0,snihost=kubernetes,connect-timeout=20 \
-          EXEC:'/usr/bin/sh /tmp/ask' 2>/tmp/why
-        case $(cat /tmp/said) in
-          'HTTP/1.1 200'*) good=$((good + 1)) ;;
-          *) failed=$((failed + 1))
-            echo "failed at $begun after $(($(date +%s) - begun)) s: $(cat /tmp/said /tmp/why | tr '\r\n' '  ')" ;;
-        esac
-        echo "asked $good $failed"
-      done
-    volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}]
-  volumes: [{name: usr, hostPath: {path: /usr}}]
 "#;
 
-/// A local cluster in the story's folder; its machines go with it.
-struct Cluster<'a> {
-    home: &'a Path,
-    name: &'static str,
-    _destroyed: Afterwards,
+/// The cluster that is lost and made again.
+struct Cluster<'a>(LocalCluster<'a>);
+
+impl<'a> Deref for Cluster<'a> {
+    type Target = LocalCluster<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
-impl<'a> Cluster<'a> {
-    fn new(home: &'a Path, name: &'static str) -> anyhow::Result<Self> {
-        Ok(Self {
-            home,
-            name,
-            _destroyed: Afterwards::machinectl(home, &["cluster", "destroy", name])?,
-        })
-    }
-
-    /// Runs this while the worker asks all the time, through its load balancer: no request may be lost.
-    fn under_requests(&self, args: &[&str]) -> anyhow::Result<String> {
-        let asked = self.requests("cp1")?;
-        let said = self.machinectl(args)?;
-        let (good, failed) = self.requests("cp1")?;
-        ensure!(good > asked.0 + 100, "only {} requests", good - asked.0);
-        let failed = failed - asked.1;
-        ensure!(
-            failed == 0,
-            "{failed} of {} requests failed: {}",
-            good - asked.0,
-            self.failures("cp1")?
-        );
-        eprintln!("{} requests, none lost", good - asked.0);
-        Ok(said)
-    }
-
-    fn machinectl(&self, args: &[&str]) -> anyhow::Result<String> {
-        machinectl(self.home, args, LONG)
-    }
-
-    fn kubeconfig(&self) -> PathBuf {
-        self.home
-            .join(format!("machinectl/clusters/{}/kubeconfig", self.name))
-    }
-
-    /// Asks the API server of this machine, whoever else is there.
-    fn kubectl(&self, at: &str, args: &[&str]) -> anyhow::Result<String> {
-        let list = self.machinectl(&["cluster", "list", "-o", "json"])?;
-        let list: serde_json::Value = serde_json::from_str(&list)?;
-        let machines = list[0]["machines"].as_array().context("no machines")?;
-        let machine = machines.iter().find(|m| m["name"] == at);
-        let address = machine.and_then(|m| m["kubernetesApi"].as_str());
-        let server = format!("https://{}", address.context("no such machine")?);
-        kubectl(
-            &self.kubeconfig(),
-            &[&["--server", &server], args].concat(),
-            900,
-        )
-    }
-
+impl Cluster<'_> {
     /// One command makes it; the second machine's power goes as soon as the others count with it.
     fn create(&self, image: &Image) -> anyhow::Result<()> {
         let image = image.folder().display().to_string();
@@ -277,35 +179,6 @@ impl<'a> Cluster<'a> {
     fn keeps(&self, at: &str) -> anyhow::Result<String> {
         let columns = "jsonpath={.metadata.uid} {.status.containerStatuses[0].restartCount}";
         self.kubectl(at, &["get", "pod", "keeps-0", "-o", columns])
-    }
-
-    /// How many requests of the pod on the worker were answered, and how many were not.
-    fn requests(&self, at: &str) -> anyhow::Result<(u64, u64)> {
-        // The pod is Ready before its first request has ended.
-        let deadline = Deadline::new(120, "the pod's first count");
-        let said = loop {
-            let said = self.kubectl(at, &["logs", "asks", "--tail=200"])?;
-            if said.contains("asked ") {
-                break said;
-            }
-            deadline.left()?;
-        };
-        let last = said
-            .lines()
-            .rev()
-            .find_map(|line| line.strip_prefix("asked "));
-        let counts = last
-            .with_context(|| format!("no count: {said}"))?
-            .split_once(' ');
-        let (good, failed) = counts.context("one count")?;
-        Ok((good.parse()?, failed.parse()?))
-    }
-
-    /// Which were not, when, and what was said instead.
-    fn failures(&self, at: &str) -> anyhow::Result<String> {
-        let said = self.kubectl(at, &["logs", "asks"])?;
-        let lines = said.lines().filter(|line| line.starts_with("failed at "));
-        Ok(lines.collect::<Vec<_>>().join("; "))
     }
 
     /// Whose keepalived says that it holds the virtual IP.

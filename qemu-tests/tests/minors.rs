@@ -1,81 +1,119 @@
-//! A booted machine with Kubernetes 1.35 and etcd 3.6 takes a release that has later minors too, keeps its own, and is then raised to
-//! 1.37 and 3.7. Its pods see the programs of its minor: kube-proxy says which it is.
+//! Booted machines with Kubernetes 1.35 and etcd 3.6 take a release that has later minors too, keep their own, and are then raised to
+//! 1.37 and 3.7. Their pods see the programs of their minor: kube-proxy says which it is.
 
-use std::path::Path;
+use std::time::Duration;
 
 use anyhow::ensure;
-use qemu_tests::{Afterwards, Image, UPGRADED, Workshop, kubectl, machinectl, release};
+use qemu_tests::{
+    Deadline, Image, LocalCluster, Requests, UPGRADED, Workshop, machinectl, release,
+};
 
-/// For all six steps.
-const RAISED: u64 = 2 * UPGRADED;
+/// A cluster, and the names of its machines.
+struct Crossing<'a> {
+    cluster: LocalCluster<'a>,
+    control_planes: &'static [&'static str],
+    workers: &'static [&'static str],
+}
 
-/// What the programs themselves say.
-fn runs(home: &Path, kubernetes: &str, etcd: &str) -> anyhow::Result<()> {
-    let kubeconfig = home.join("machinectl/clusters/minors/kubeconfig");
-    let ask = |words: &str| kubectl(&kubeconfig, &words.split(' ').collect::<Vec<_>>(), 600);
-    let logs = "logs -n kube-system --tail=-1 -l";
-    for question in [
-        "get --raw /version",
-        "get node cp1 -o jsonpath={.status.nodeInfo.kubeletVersion}",
-        &format!("{logs} k8s-app=kube-proxy"),
-        &format!("{logs} component=kube-controller-manager"),
-        &format!("{logs} component=kube-scheduler"),
-    ] {
-        let deadline = qemu_tests::Deadline::new(600, format!("{question} to say {kubernetes}"));
-        while !ask(question).is_ok_and(|said| said.contains(kubernetes)) {
-            deadline.left()?;
-            std::thread::sleep(std::time::Duration::from_secs(5));
-        }
+impl<'a> Crossing<'a> {
+    fn create(
+        shop: &'a Workshop,
+        control_planes: &'static [&'static str],
+        workers: &'static [&'static str],
+    ) -> anyhow::Result<Self> {
+        let cluster = LocalCluster::new(shop.path(), "minors")?;
+        cluster.create_upgradable(&Image::from_env()?, control_planes.len(), workers.len())?;
+        Ok(Self {
+            cluster,
+            control_planes,
+            workers,
+        })
     }
-    let said = machinectl(home, &["etcd", "status", "-o", "json"], 120)?;
-    ensure!(said.contains(&format!("\"{etcd}")), "{said}");
+
+    /// Orders it and waits, for so long a machine.
+    fn rollout(&self, what: &[&str], seconds: u64) -> anyhow::Result<String> {
+        let machines = u64::try_from(self.control_planes.len() + self.workers.len())?;
+        let order = [&["rollout", "start"], what, &["--wait"]].concat();
+        machinectl(self.cluster.home, &order, machines * seconds)
+    }
+
+    fn update(&self) -> anyhow::Result<()> {
+        let done = self.rollout(&[&release("0.0.1")?], UPGRADED)?;
+        ensure!(
+            done.contains("machinectl rollout start --etcd 3.7 --kubernetes v1.37"),
+            "{done}"
+        );
+        let versions = self.cluster.machinectl(&["status", "-o", "json"])?;
+        let machines = self.control_planes.len() + self.workers.len();
+        ensure!(
+            versions.matches("\"running\": \"0.0.1\"").count() == machines,
+            "{versions}"
+        );
+        self.runs("v1.35.", "3.6.")
+    }
+
+    fn raise(&self) -> anyhow::Result<()> {
+        self.rollout(&["--etcd", "3.7", "--kubernetes", "v1.37"], 2 * UPGRADED)?;
+        self.runs("v1.37.", "3.7.")
+    }
+
+    /// What the programs themselves say, on each machine.
+    fn runs(&self, kubernetes: &str, etcd: &str) -> anyhow::Result<()> {
+        let ask = |at, words: &str| {
+            let words: Vec<_> = words.split(' ').collect();
+            self.cluster.kubectl(at, &words)
+        };
+        let log = |pod: &str| ask("cp1", &format!("logs -n kube-system {pod}"));
+        for machine in self.control_planes {
+            says(kubernetes, || ask(machine, "get --raw /version"))?;
+            for program in ["kube-controller-manager", "kube-scheduler"] {
+                says(kubernetes, || log(&format!("{program}-{machine}")))?;
+            }
+            let status = ["etcd", "status", "-n", machine, "-o", "json"];
+            says(&format!("\"{etcd}"), || self.cluster.machinectl(&status))?;
+        }
+        for machine in self.control_planes.iter().chain(self.workers) {
+            let kubelet =
+                format!("get node {machine} -o jsonpath={{.status.nodeInfo.kubeletVersion}}");
+            says(kubernetes, || ask("cp1", &kubelet))?;
+            let proxy = format!(
+                "get pods -n kube-system -l k8s-app=kube-proxy --field-selector spec.nodeName={machine} -o name"
+            );
+            says(kubernetes, || log(ask("cp1", &proxy)?.trim()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Asks until the answer has this version.
+fn says(version: &str, ask: impl Fn() -> anyhow::Result<String>) -> anyhow::Result<()> {
+    let deadline = Deadline::new(600, format!("the program to say {version}"));
+    while !ask().is_ok_and(|said| said.contains(version)) {
+        deadline.left()?;
+        std::thread::sleep(Duration::from_secs(5));
+    }
     Ok(())
 }
 
 #[test]
 fn an_update_keeps_the_minors_and_a_rollout_raises_them() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("minors")?);
-    let (home, image) = (shop.path(), image.folder().display().to_string());
-    let destroyed = Afterwards::machinectl(home, &["cluster", "destroy", "minors"])?;
-    machinectl(
-        home,
-        &[
-            "cluster",
-            "create",
-            "minors",
-            "--firmware",
-            "--image",
-            &image,
-        ],
-        UPGRADED,
-    )?;
+    let shop = Workshop::new("minors")?;
+    let crossing = Crossing::create(&shop, &["cp1"], &[])?;
+    crossing.update()?;
+    crossing.raise()?;
+    drop(crossing);
+    shop.done();
+    Ok(())
+}
 
-    let done = machinectl(
-        home,
-        &["rollout", "start", &release("0.0.1")?, "--wait"],
-        UPGRADED,
-    )?;
-    ensure!(
-        done.contains("machinectl rollout start --etcd 3.7 --kubernetes v1.37"),
-        "{done}"
-    );
-    runs(home, "v1.35.", "3.6.")?;
-
-    machinectl(
-        home,
-        &[
-            "rollout",
-            "start",
-            "--etcd",
-            "3.7",
-            "--kubernetes",
-            "v1.37",
-            "--wait",
-        ],
-        RAISED,
-    )?;
-    runs(home, "v1.37.", "3.7.")?;
-    drop(destroyed);
+#[test]
+fn three_control_planes_and_a_worker_cross_them_and_no_request_is_lost() -> anyhow::Result<()> {
+    let shop = Workshop::new("minors-ha")?;
+    let crossing = Crossing::create(&shop, &["cp1", "cp2", "cp3"], &["w1"])?;
+    let requests = Requests::begin(&crossing.cluster)?;
+    requests.outlast(|| crossing.update())?;
+    requests.outlast(|| crossing.raise())?;
+    drop(crossing);
     shop.done();
     Ok(())
 }
