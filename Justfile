@@ -92,13 +92,19 @@ minors *minors="1.36 1.35":
     for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces stories-minor; done
 
 # Rollouts from Kubernetes 1.35 and etcd 3.6 to the newest: of clusters made of namespaces, and of a booted machine. An hour and a half once those are built.
-crossing: binaries qemu nextest
+crossing: && (booted-older "stories-crossing")
     OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just spaces namespaces-minors
+
+# The same for three booted control planes and a worker, under requests. Emulated, about two and a half hours.
+crossing-ha: (booted-older "stories-crossing-ha")
+
+[private]
+booted-older stories: binaries qemu nextest
     MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 \
         image/release.sh target/releases-minors/0.0.1.release
     MACHINED_IMAGE="$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.35 ETCD_MINOR=3.6 image/build.sh)" \
         MACHINED_RELEASES="$PWD/target/releases-minors" MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
-        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile stories-crossing
+        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile {{ stories }}
 
 [private]
 stories-minor: (booted "stories-minor")
