@@ -31,7 +31,7 @@ mod version;
 
 pub(crate) use bootstrap::has_begun;
 pub(crate) use etcd::care::mebibytes;
-pub(crate) use rollout::shown::line as rollout_line;
+pub(crate) use rollout::shown::{latest as latest_rollout, line as rollout_line};
 
 use crate::args::{Cli, Command};
 use crate::dashboard;

@@ -8,6 +8,7 @@ use machined_proto::v1::{
 };
 use serde_json::json;
 
+use super::rollout::shown;
 use crate::args::{Common, Format, Output};
 use crate::client::Link;
 use crate::command;
@@ -245,14 +246,22 @@ fn of_services((node, said): (&str, &str), services: &[Service]) -> Vec<Finding>
 fn of_cluster(outcomes: &[Outcome<Heard>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let heard: Vec<_> = fleet::good(outcomes).collect();
+    let rollout = shown::latest(heard.iter().map(|(_, heard)| &heard.status));
+    if let Some(stopped) = rollout.filter(|rollout| rollout.state == "stopped") {
+        let finding = Finding::new("(cluster)", "rollout", shown::line(stopped));
+        findings.push(finding.next(&stopped.next_step));
+    }
+    let alike = match rollout.map(|rollout| rollout.state.as_str()) {
+        None | Some("done" | "aborted") => "bring all nodes to the same version",
+        Some(_) => "a rollout is open: machinectl rollout status",
+    };
     let mut differ = |what: &str, of: &dyn Fn(&VersionResponse) -> String| {
         let mut seen: Vec<String> = heard.iter().map(|(_, heard)| of(&heard.version)).collect();
         seen.sort();
         seen.dedup();
         if seen.len() > 1 {
             findings.push(
-                Finding::new("(cluster)", format!("{what} versions"), seen.join(", "))
-                    .next("bring all nodes to the same version"),
+                Finding::new("(cluster)", format!("{what} versions"), seen.join(", ")).next(alike),
             );
         }
     };

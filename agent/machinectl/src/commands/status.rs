@@ -95,8 +95,7 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
             text.push_str(&step(&next));
         }
     }
-    let rollouts = fleet::good(outcomes).filter_map(|(_, status)| status.rollout.as_ref());
-    if let Some(rollout) = rollouts.max_by_key(|rollout| rollout.looked_ms) {
+    if let Some(rollout) = shown::latest(fleet::good(outcomes).map(|(_, status)| status)) {
         text.push_str(&format!(
             "\n{}{}",
             shown::line(rollout),

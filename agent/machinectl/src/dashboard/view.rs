@@ -11,7 +11,7 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::state::{Dashboard, View};
-use crate::commands::rollout_line;
+use crate::commands::{latest_rollout, rollout_line};
 
 /// Below this nothing can be read.
 const SMALLEST: (u16, u16) = (40, 10);
@@ -94,8 +94,7 @@ fn heading(dashboard: &Dashboard, look: Look) -> Line<'static> {
         line.push_span(Span::styled(told, look.bad()));
     }
     let heard = machines.iter().filter(|m| m.silent.is_none());
-    let rollouts = heard.filter_map(|m| m.status.as_ref()?.rollout.as_ref());
-    if let Some(rollout) = rollouts.max_by_key(|rollout| rollout.looked_ms) {
+    if let Some(rollout) = latest_rollout(heard.filter_map(|m| m.status.as_ref())) {
         let style = if rollout.state == "stopped" {
             look.bad()
         } else {

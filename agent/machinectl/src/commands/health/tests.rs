@@ -1,5 +1,5 @@
 use super::*;
-use machined_proto::v1::{Condition, Stage};
+use machined_proto::v1::{Condition, Rollout, Stage};
 
 fn machine(name: &str, kubernetes: &str, status: StatusResponse) -> Outcome<Heard> {
     let version = VersionResponse {
@@ -107,6 +107,39 @@ fn versions_that_differ_are_a_finding_of_the_cluster() {
     let other = machine("b", "v1.36.0", StatusResponse::default());
     assert_eq!(of_cluster(&[one(), one()]), []);
     assert_eq!(of_cluster(&[one(), other])[0].cause, "v1.36.0, v1.37.3");
+}
+
+#[test]
+fn a_stopped_rollout_is_a_finding_by_the_latest_word() {
+    let says = |name, kubernetes, state: &str, looked_ms| {
+        let rollout = Rollout {
+            version: "1.2.0".into(),
+            state: state.into(),
+            message: "w1: it went back".into(),
+            next_step: "machinectl rollout resume".into(),
+            total: 4,
+            looked_ms,
+            ..Rollout::default()
+        };
+        let status = StatusResponse {
+            rollout: Some(rollout),
+            ..StatusResponse::default()
+        };
+        machine(name, kubernetes, status)
+    };
+    let told = |outcomes: &[_]| -> String {
+        let findings = of_cluster(outcomes);
+        findings.iter().map(Finding::to_string).collect()
+    };
+    let stopped = || says("cp1", "v1.37.3", "stopped", 2);
+    assert_eq!(
+        told(&[stopped(), says("cp2", "v1.37.3", "running", 1)]),
+        "(cluster): rollout: rollout of 1.2.0: 0 of 4 done; stopped: w1: it went back\n  next: machinectl rollout resume\n"
+    );
+    assert_eq!(
+        told(&[stopped(), says("cp2", "v1.36.8", "running", 3)]),
+        "(cluster): Kubernetes versions: v1.36.8, v1.37.3\n  next: a rollout is open: machinectl rollout status\n"
+    );
 }
 
 #[test]

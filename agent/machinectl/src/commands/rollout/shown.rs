@@ -1,10 +1,16 @@
 //! A rollout, for people and for programs.
 
-use machined_proto::v1::Rollout;
+use machined_proto::v1::{Rollout, StatusResponse};
 use serde_json::{Value, json};
 
 use crate::output::table;
 use crate::{name, time};
+
+/// Of what several machines say, what was looked at last.
+pub(crate) fn latest<'a>(said: impl Iterator<Item = &'a StatusResponse>) -> Option<&'a Rollout> {
+    let rollouts = said.filter_map(|status| status.rollout.as_ref());
+    rollouts.max_by_key(|rollout| rollout.looked_ms)
+}
 
 /// A state with its reason.
 pub(super) fn said(state: &str, why: &str) -> String {
