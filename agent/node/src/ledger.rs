@@ -142,6 +142,8 @@ struct Inner {
     unreadable: Vec<(u64, String)>,
     newest: u64,
     pins: Pins,
+    /// Whether their second file was left behind by a run that ended between the two.
+    copy_is_behind: bool,
 }
 
 impl Ledger {
@@ -155,12 +157,14 @@ impl Ledger {
         etcd::tidy_up(directory);
         let (entries, mut unreadable, newest) = entry::read_all(directory)?;
         let (pins, wrong) = image::read(directory);
+        let copy_is_behind = wrong.is_none() && image::files_differ(directory);
         unreadable.extend(wrong.map(|why| (u64::MAX, why)));
         let inner = Mutex::new(Inner {
             entries,
             unreadable,
             newest,
             pins: pins.booted(&clock().boot_id),
+            copy_is_behind,
         });
         Ok(Self {
             directory: directory.to_owned(),

@@ -272,7 +272,7 @@ const TWICE: Test = test(
 );
 
 /// What persons order, and what the next start makes of it.
-const ORDERS: [(&str, &str, &[Test]); 11] = [
+const ORDERS: [(&str, &str, &[Test]); 13] = [
     (
         "reboot, shutdown",
         "killed: it goes on; power cut: it is over, and the machine does not restart twice",
@@ -337,6 +337,22 @@ const ORDERS: [(&str, &str, &[Test]); 11] = [
         "leave it",
         "the same; it is left, or tried once more",
         &[STARTS, TWICE],
+    ),
+    (
+        "keep a rollout's release for other machines",
+        "killed: one whole release is there or none, and the next run receives it anew",
+        &[test(
+            "agent/node/src/rollout/kept.rs",
+            "whoever_is_ended_while_it_is_replaced_leaves_a_whole_release_or_none",
+        )],
+    ),
+    (
+        "raise a minor, or take an API server's back",
+        "killed or power cut: the minors are those of before or of after; once it was answered, of after",
+        &[test(
+            "agent/node/src/ledger/image.rs",
+            "whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice",
+        )],
     ),
     (
         "start with other kernel arguments",

@@ -33,6 +33,11 @@ pub(super) fn read(directory: &Path) -> (Pins, Option<String>) {
     (Pins::default(), wrong)
 }
 
+pub(super) fn files_differ(directory: &Path) -> bool {
+    let [first, copy] = FILES.map(|file| std::fs::read(directory.join(file)).ok());
+    first != copy
+}
+
 /// The minors in a ledger's folder, for who does not open it.
 pub fn pins(directory: &Path) -> Pins {
     read(directory).0
@@ -86,16 +91,17 @@ impl Ledger {
             version: VERSION,
             pins: change(inner.pins.clone()),
         };
-        if stored.pins == inner.pins {
+        let changed = stored.pins != inner.pins;
+        if !changed && !inner.copy_is_behind {
             return Ok(false);
         }
         self.watched(super::write(&self.directory, FILES[0], &stored))?;
         if let Err(error) = super::write(&self.directory, FILES[1], &stored) {
             tracing::warn!("{}", super::told(&error));
         }
-        inner.pins = stored.pins;
+        (inner.pins, inner.copy_is_behind) = (stored.pins, false);
         inner.run_on(self.image.as_ref());
-        Ok(true)
+        Ok(changed)
     }
 }
 
@@ -104,7 +110,8 @@ mod tests {
     use machine_plan::minors::Part;
 
     use super::*;
-    use crate::durable;
+    use crate::crash_matrix::disk;
+    use crate::durable::{self, steps};
     use crate::ledger::Acceptance;
     use crate::testing::{Scratch, cluster::cluster};
 
@@ -150,5 +157,37 @@ mod tests {
         );
         put(FILES[1], "");
         assert!(open().unreadable()[0].contains("minors"));
+    }
+
+    #[test]
+    fn whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice() {
+        let scratch = Scratch::new();
+        let roots = [scratch.path()];
+        let folder = scratch.path().join("ledger");
+        let open = || Ledger::open(&folder, crate::boot::clock()).unwrap();
+        let old = serde_json::from_str::<Stored>(KEPT).unwrap().pins;
+        let old = old.booted(&crate::boot::clock()().boot_id);
+        let new = old.clone().tried(Some("why".to_owned()));
+        assert!(open().change_pins(|_| old.clone()).unwrap());
+
+        let (ledger, before) = (open(), disk::read(&roots));
+        steps::record(usize::MAX);
+        assert!(ledger.change_pins(|_| new.clone()).unwrap());
+        let taken = steps::recorded();
+        for count in 0..=taken.len() {
+            let mut trees = disk::cut(&before, &taken[..count]);
+            trees.insert(disk::killed(&before, &taken[..count]));
+            for tree in trees {
+                disk::put(&roots, &tree);
+                let found = open().pins();
+                assert!(
+                    found == new || found == old && count < taken.len(),
+                    "after step {count}: {found:?}"
+                );
+                assert!(!open().change_pins(|pins| pins).unwrap());
+                durable::remove(&folder.join(FILES[0])).unwrap();
+                assert_eq!(open().pins(), found, "the copy, after step {count}");
+            }
+        }
     }
 }

@@ -220,6 +220,7 @@ impl Release {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::durable::steps;
     use crate::testing::{Scratch, manifest};
 
     #[tokio::test]
@@ -284,5 +285,36 @@ mod tests {
         .unwrap();
         kept.forget_if_damaged().await;
         assert!(!kept.folder.exists());
+    }
+
+    #[tokio::test]
+    async fn whoever_is_ended_while_it_is_replaced_leaves_a_whole_release_or_none() {
+        let scratch = Scratch::new();
+        let kept = Kept::new(&scratch.path().join("rollout"));
+        let changing = kept.change().unwrap();
+        let head = |byte| UpgradeWish {
+            manifest: manifest("1.2.0", &[byte; 9], &[byte; 7]),
+            ..UpgradeWish::default()
+        };
+        let receive = async |byte| {
+            let blobs = stream::iter([Ok(vec![byte; 16])]);
+            changing.receive(&head(byte), blobs, drop).await
+        };
+        let has = |byte| kept.open(&digest(&head(byte).manifest)).is_some();
+        for count in 0.. {
+            receive(1).await.unwrap();
+            assert!(has(1) && changing.is_whole(), "after step {count}");
+            steps::record(count);
+            let ended = receive(2).await.is_err();
+            steps::recorded();
+            assert!(
+                !(has(1) || has(2)) || changing.is_whole(),
+                "after step {count}"
+            );
+            if !ended {
+                assert!(has(2) && count > 10, "it takes some steps");
+                break;
+            }
+        }
     }
 }
