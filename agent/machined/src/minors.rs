@@ -4,13 +4,10 @@
 use std::time::{Duration, Instant};
 
 use machine_node::ledger::{Entry, Ledger};
-use machine_plan::judge::Evidence;
+use machine_plan::judge::{Evidence, Terms, Verdict};
 use machine_plan::minors::api_server_evidence;
 
 use crate::status::{Board, Intermediates};
-
-/// Beyond `cluster.apiServer.timeoutForControlPlane`: for kubelet to hear of the manifest, and for the API server of before to end.
-const HANDOVER: Duration = Duration::from_secs(90);
 
 /// What is known of it in this run.
 #[derive(Default)]
@@ -43,23 +40,22 @@ impl Minors {
             .then(|| api_server_evidence(&look.desired, observed, &look.plan));
         let fails = matches!(evidence, Some(Evidence::Fails(_)));
         self.fails_since = fails.then(|| self.fails_since.unwrap_or_else(Instant::now));
-        let limit = config.start_timeout() + HANDOVER;
-        let tried = match evidence {
-            Some(Evidence::Works) => Some(None),
-            Some(Evidence::Fails(why))
-                if self
-                    .fails_since
-                    .is_some_and(|since| since.elapsed() > limit) =>
-            {
+        let failing = self
+            .fails_since
+            .map_or(Duration::ZERO, |since| since.elapsed());
+        let terms = Terms::api_server(config.start_timeout());
+        let tried = match evidence.and_then(|evidence| terms.judge(&evidence, failing)) {
+            Some(Verdict::Well) => Some(None),
+            Some(Verdict::Sick(why)) => {
                 let why = format!(
                     "kube-apiserver {} was not ready within {} s: {why}",
                     config.api_server_version(),
-                    limit.as_secs()
+                    failing.as_secs()
                 );
                 board.emit("upgrade", "kube-apiserver", format!("goes back: {why}"));
                 Some(Some(why))
             }
-            _ => None,
+            Some(Verdict::CannotTell(_)) | None => None,
         };
         let changed = ledger.change_pins(|pins| {
             let pins = pins.holding(config, (in_cluster, observed.etcd.data.seen().is_some()));

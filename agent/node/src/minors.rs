@@ -27,12 +27,8 @@ pub(crate) async fn of_api_server(client: &KubeClient) -> Option<u16> {
 
 /// This machine's member of etcd, as a look has seen it.
 pub fn own_member<'a>(desired: &Desired, observed: &'a Observed) -> Option<&'a Member> {
-    observed
-        .etcd
-        .members
-        .seen()?
-        .iter()
-        .find(|one| one.peer_urls.contains(&desired.etcd.peer_url))
+    let etcd = &observed.etcd;
+    etcd.own(&desired.etcd.peer_url, etcd.members.seen()?)
 }
 
 impl Node {

@@ -56,6 +56,16 @@ impl Terms {
         }
     }
 
+    /// An API server with a new minor, which has this time to start: and 90 s for kubelet to hear of its manifest and for the one of before
+    /// to end. It may wait for its turn or for etcd for ever.
+    pub const fn api_server(start: Duration) -> Self {
+        Self {
+            works: Duration::ZERO,
+            fails: start.saturating_add(Duration::from_secs(90)),
+            silence: Duration::MAX,
+        }
+    }
+
     const fn seconds(works: u64, fails: u64, silence: u64) -> Self {
         Self {
             works: Duration::from_secs(works),
@@ -101,6 +111,8 @@ mod tests {
             (Terms::SYSTEM, fails(), 600),
             (Terms::SYSTEM, silence(), 3600),
             (Terms::KERNEL_ARGUMENTS, silence(), 240),
+            (Terms::api_server(Duration::from_secs(240)), works(), 0),
+            (Terms::api_server(Duration::from_secs(240)), fails(), 330),
             (Terms::NETWORK, works(), 50),
             (Terms::NETWORK, silence(), 240),
             (Terms::SETTINGS, works(), 180),

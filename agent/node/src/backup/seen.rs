@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use machine_plan::backup::{BackupsSeen, Failure, RecordSeen, RunEnd, Runs};
 use machine_plan::membership::MemberId;
+use machine_plan::minors::{FreshCopy, fresh_copy};
 use machine_plan::observed::Probe;
 
 use super::folder::Folder;
@@ -16,12 +17,6 @@ use crate::{Node, NodeError, facts, files};
 
 /// For so long after its start a unit may not have begun.
 const BEGINS: Duration = Duration::from_secs(10);
-
-/// For so long a copy will do before a minor is raised.
-const FRESH: Duration = Duration::from_secs(900);
-
-/// For so long after one has failed, no other is taken for that.
-const FAILED: Duration = Duration::from_secs(30);
 
 impl Node {
     /// What there is to see. `sends`: whether the config has storage for them. What was wrong with that of another config is
@@ -60,22 +55,14 @@ impl Node {
 
     /// Whether there is a proven copy here that was taken just now; if not, one is on its way. The error is why the last one failed.
     pub async fn has_fresh_copy(&self, entry: &Entry, member: MemberId) -> Result<bool, String> {
-        let within = |time: Duration, since: i64| {
-            u64::try_from(now_ms() / 1000 - since).is_ok_and(|age| age < time.as_secs())
-        };
         let last = self.runs(&TAKES).await.last;
         let copies = Folder::default().list().unwrap_or_default();
-        if copies.iter().any(|one| within(FRESH, one.proven)) {
-            return Ok(true);
-        }
-        match last.map(|run| run.ended) {
-            Some(None) => Ok(false),
-            Some(Some(RunEnd {
-                failed: Some(Failure { why, next }),
-                at,
-                ..
-            })) if within(FAILED, at) => Err(format!("{why}; {next}")),
-            _ => self
+        let proven: Vec<_> = copies.iter().map(|one| one.proven).collect();
+        match fresh_copy(&proven, last.as_ref(), now_ms() / 1000) {
+            FreshCopy::There => Ok(true),
+            FreshCopy::OnItsWay => Ok(false),
+            FreshCopy::Failed(why) => Err(why),
+            FreshCopy::Missing => self
                 .begin_backup(entry, member, (true, None))
                 .await
                 .map(|()| false)

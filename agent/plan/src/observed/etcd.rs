@@ -68,3 +68,13 @@ pub struct SlowWrites {
     /// Within so many seconds.
     pub seconds: u64,
 }
+
+impl EtcdSeen {
+    /// This machine's member in a list: by its number where the machine remembers one, else by its peer URL.
+    pub fn own<'a>(&self, peer_url: &str, members: &'a [Member]) -> Option<&'a Member> {
+        members.iter().find(|member| match self.membership.seen() {
+            Some(joined) => member.id == joined.id,
+            None => member.peer_urls.iter().any(|url| url == peer_url),
+        })
+    }
+}

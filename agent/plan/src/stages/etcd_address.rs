@@ -1,6 +1,6 @@
 //! Where this machine's member of etcd is, by the cluster's list and by its own address, which may change.
 
-use super::etcd_members::{find, promotion};
+use super::etcd_members::promotion;
 use super::look::Look;
 use crate::action::Action;
 use crate::membership::{Member, address_of};
@@ -8,13 +8,7 @@ use crate::verdict::Verdict;
 
 /// This machine's member in the list.
 pub(super) fn own<'a>(look: &Look<'_>, members: &'a [Member]) -> Option<&'a Member> {
-    match look.observed.etcd.membership.seen() {
-        Some(joined) => find(members, joined.id),
-        None => {
-            let url = &look.desired.etcd.peer_url;
-            members.iter().find(|m| m.peer_urls.contains(url))
-        }
-    }
+    look.observed.etcd.own(&look.desired.etcd.peer_url, members)
 }
 
 /// The same, of a machine whose member has begun. Where the first one's address changes before it knows

@@ -1,0 +1,81 @@
+//! The copy of etcd's data that goes before a raise.
+
+use std::time::Duration;
+
+use crate::backup::{BackupRun, Failure, RunEnd};
+
+/// For so long a copy will do.
+const FRESH: Duration = Duration::from_secs(900);
+
+/// For so long after one has failed, no other is taken.
+const FAILED: Duration = Duration::from_secs(30);
+
+/// How it stands.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FreshCopy {
+    /// One was proven just now.
+    There,
+    /// One is being taken.
+    OnItsWay,
+    /// The last one has just failed, for this reason.
+    Failed(String),
+    /// One has to be taken.
+    Missing,
+}
+
+/// By when the machine's copies were proven and its last run in this boot, in Unix seconds. A time after `now` says nothing: the clock was set.
+pub fn fresh_copy(proven: &[i64], last: Option<&BackupRun>, now: i64) -> FreshCopy {
+    let within = |time: Duration, since: i64| {
+        u64::try_from(now - since).is_ok_and(|age| age < time.as_secs())
+    };
+    if proven.iter().any(|at| within(FRESH, *at)) {
+        return FreshCopy::There;
+    }
+    match last.map(|run| &run.ended) {
+        Some(None) => FreshCopy::OnItsWay,
+        Some(Some(RunEnd {
+            failed: Some(Failure { why, next }),
+            at,
+            ..
+        })) if within(FAILED, *at) => FreshCopy::Failed(format!("{why}; {next}")),
+        _ => FreshCopy::Missing,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: i64 = 10_000;
+
+    #[test]
+    fn a_copy_of_the_last_quarter_of_an_hour_will_do() {
+        for (proven, expected) in [
+            (&[][..], FreshCopy::Missing),
+            (&[NOW - 900], FreshCopy::Missing),
+            (&[NOW + 1], FreshCopy::Missing),
+            (&[0, NOW - 899], FreshCopy::There),
+        ] {
+            assert_eq!(fresh_copy(proven, None, NOW), expected, "{proven:?}");
+        }
+    }
+
+    #[test]
+    fn one_is_taken_at_a_time_and_a_failure_is_told_before_the_next() {
+        let after = |ended| fresh_copy(&[], Some(&BackupRun { began: 1, ended }), NOW);
+        let failed = |at| RunEnd {
+            at,
+            failed: Some(Failure {
+                why: "no room".to_owned(),
+                next: "make some".to_owned(),
+            }),
+            ..RunEnd::default()
+        };
+        assert_eq!(after(None), FreshCopy::OnItsWay);
+        assert_eq!(
+            after(Some(failed(NOW - 29))),
+            FreshCopy::Failed("no room; make some".to_owned())
+        );
+        assert_eq!(after(Some(failed(NOW - 30))), FreshCopy::Missing);
+    }
+}
