@@ -228,3 +228,38 @@ fn a_minor_is_written_alone() {
         );
     }
 }
+
+#[test]
+fn a_step_restarts_no_other_program_than_its_own() {
+    use crate::render::{EtcdWish, static_pods};
+
+    // kubeadm sorts such an argument among its own until 1.35, and puts it behind them later.
+    let early = "{extraArgs: {a-first: x}}";
+    let more = format!("embedded, etcd: {early}, apiServer: {early}, scheduler: {early}");
+    let config = config("controlplane", "v1.35", &more);
+    let facts = crate::facts::HostFacts::at("192.0.2.9".parse().unwrap());
+    let pods = |pins: &Pins| {
+        let runs = pins.run(config.clone(), &all());
+        static_pods(&runs, &facts, &EtcdWish::Begun, None)
+    };
+    let controllers = "kube-controller-manager.yaml kube-scheduler.yaml";
+    let mut pins = held(&config);
+    for (part, minor, expected) in [
+        (Part::Etcd, 7, "etcd.yaml"),
+        (Part::ApiServer, 36, "kube-apiserver.yaml"),
+        (Part::Controllers, 36, controllers),
+        (Part::ApiServer, 37, "kube-apiserver.yaml"),
+        (Part::Controllers, 37, controllers),
+        (Part::Kubelet, 37, ""),
+    ] {
+        let before = pods(&pins);
+        pins = raised(pins, part, minor);
+        let after = pods(&pins);
+        let changed = after.iter().zip(&before);
+        let changed = changed.filter(|(new, old)| new.digest() != old.digest());
+        let names: Vec<_> = changed
+            .filter_map(|(new, _)| new.path.rsplit('/').next())
+            .collect();
+        assert_eq!(names.join(" "), expected, "{part:?} {minor}");
+    }
+}

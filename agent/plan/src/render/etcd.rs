@@ -85,9 +85,12 @@ fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Compone
         // A unit runs the OS image's own, wherever other programs come from.
         EtcdRunAs::Unit => &ComponentSource::Embedded,
     };
-    // A registry's etcd is the one of the document's Kubernetes: it does not go up when a rollout raises that.
+    // Raising Kubernetes restarts no etcd: a registry's is the one of the document's Kubernetes, and the image's own has its arguments as
+    // kubelet's minor has them, which changes with a boot.
     let version = match source {
-        ComponentSource::Embedded => *config.kubernetes_version(),
+        ComponentSource::Embedded => config
+            .image_versions()
+            .map_or(*config.kubernetes_version(), |runs| runs.kubelet),
         ComponentSource::Registry(_) => config.configured_version(),
     };
     let traits = images::etcd_traits(source, version);
