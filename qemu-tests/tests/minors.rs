@@ -53,7 +53,15 @@ impl<'a> Crossing<'a> {
     }
 
     fn raise(&self) -> anyhow::Result<()> {
-        self.rollout(&["--etcd", "3.7", "--kubernetes", "v1.37"], 2 * UPGRADED)?;
+        self.rollout(&["--etcd", "3.7"], UPGRADED)?;
+        // A kubelet keeps its connection, also to an API server that has no etcd.
+        for worker in self.workers {
+            let log = self
+                .cluster
+                .machinectl(&["logs", "kubelet", "-n", worker])?;
+            ensure!(!log.contains("Failed to update lease"), "{log}");
+        }
+        self.rollout(&["--kubernetes", "v1.37"], 2 * UPGRADED)?;
         self.runs("v1.37.", "3.7.")
     }
 

@@ -1,5 +1,5 @@
 //! Every machine is rebooted in turn, by order and under load: etcd never lacks a quorum, and no
-//! client sees anything of it. Told all at once, they go one at a time.
+//! client sees anything of it. Told all at once, they go one at a time. An API server ends before its etcd restarts.
 
 use std::path::Path;
 
@@ -111,4 +111,31 @@ fn told<'a>(cluster: &Cluster, names: &[&'a str]) -> anyhow::Result<Vec<(&'a str
         Ok((name, ran?))
     });
     ended.collect()
+}
+
+#[test]
+fn an_api_server_ends_before_its_etcd_restarts() -> anyhow::Result<()> {
+    let mut cluster = Cluster::together("netns-etcd-restart", DOUBLE, &ALL)?;
+    let at = cluster.at("cp2")?;
+    let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
+    cluster.machinectl(&settled, 180)?;
+    let argument = "\ncluster:\n  etcd: {extraArgs: {snapshot-count: '9999'}}\n";
+    let config = cluster.change("cp2", "\ncluster:\n", argument)?;
+
+    let load = Load::begin(&cluster, 1200);
+    cluster.machinectl(&["apply-config", "-n", &at, "-f", &config], 60)?;
+    cluster.machinectl(&settled, 400)?;
+    cluster.until_together(&ALL, 300)?;
+    load.none_was_lost()?;
+
+    let done = cluster.machinectl(&["events", "-n", &at, "--kind", "action"], 60)?;
+    let when = |what| done.rfind(what).with_context(|| format!("{what}: {done}"));
+    let steps = [
+        when("remove /etc/kubernetes/manifests/kube-apiserver.yaml")?,
+        when("write /etc/kubernetes/manifests/etcd.yaml")?,
+        when("write /etc/kubernetes/manifests/kube-apiserver.yaml")?,
+    ];
+    ensure!(steps.is_sorted(), "{done}");
+    cluster.done();
+    Ok(())
 }

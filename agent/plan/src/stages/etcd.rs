@@ -10,6 +10,7 @@ use super::etcd_address::{begun, lacks_address, listed_elsewhere, moved, there};
 use super::etcd_apart::{alone, external_etcd};
 use super::etcd_bootstrap::bootstrap;
 use super::etcd_members::{find, promotion};
+use super::etcd_restart::after_api_server;
 use super::etcd_start::{NOT_RESTARTED, go_on, not_restarted, right, runs, start, stop};
 use super::look::Look;
 use super::{etcd_apart, etcd_order, leadership, maintenance_lock};
@@ -55,7 +56,9 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         {
             Verdict::wait(RESET)
         }
-        (Probe::Seen(()), joined) => member(look, joined, manifest),
+        (Probe::Seen(()), joined) => {
+            after_api_server(look, manifest, member(look, joined, manifest))
+        }
         (Probe::Absent, _) if observed.orders.leaves() => Verdict::wait(RESET),
         (Probe::Absent, Some(joined)) => starting(look, joined, manifest),
         (Probe::Absent, None) if observed.orders.bootstrap_ordered => bootstrap(look, manifest),

@@ -11,6 +11,7 @@ mod etcd_apart;
 mod etcd_bootstrap;
 mod etcd_members;
 mod etcd_order;
+mod etcd_restart;
 mod etcd_size;
 mod etcd_start;
 mod firewall;

@@ -83,7 +83,7 @@ pub(in crate::stages) fn well(desired: &Desired, count: u64) -> Observed {
 }
 
 /// What is there is by another document.
-fn changed(observed: &mut Observed, file: Option<&RenderedFile>) {
+pub(in crate::stages) fn changed(observed: &mut Observed, file: Option<&RenderedFile>) {
     let seen = FileSeen {
         digest: "other".to_owned(),
         mode: 0o600,
@@ -92,7 +92,7 @@ fn changed(observed: &mut Observed, file: Option<&RenderedFile>) {
     observed.host.files.insert(path, Probe::Seen(seen));
 }
 
-fn said(stage: Stage, desired: &Desired, observed: &Observed) -> String {
+pub(in crate::stages) fn said(stage: Stage, desired: &Desired, observed: &Observed) -> String {
     match verdict(stage, desired, observed, NOW).unwrap() {
         Verdict::Act { actions } => {
             let actions: Vec<_> = actions.iter().map(ToString::to_string).collect();
@@ -130,7 +130,7 @@ fn what_takes_a_machine_away_has_its_turn_first() {
             Stage::Etcd,
             etcd,
             "to restart etcd",
-            "write /etc/kubernetes/manifests/etcd.yaml",
+            "remove /etc/kubernetes/manifests/kube-apiserver.yaml",
             "etcd is not restarted with what is new",
         ),
         (
