@@ -6,6 +6,7 @@
 
 pub(crate) mod disk;
 mod machine;
+mod minors;
 mod orders;
 mod page;
 mod real;

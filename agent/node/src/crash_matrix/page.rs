@@ -350,7 +350,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "raise a minor, or take an API server's back",
         "killed or power cut: the minors are those of before or of after; once it was answered, of after",
         &[test(
-            "agent/node/src/ledger/image.rs",
+            "agent/node/src/crash_matrix/minors.rs",
             "whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice",
         )],
     ),

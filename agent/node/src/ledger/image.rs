@@ -110,8 +110,7 @@ mod tests {
     use machine_plan::minors::Part;
 
     use super::*;
-    use crate::crash_matrix::disk;
-    use crate::durable::{self, steps};
+    use crate::durable;
     use crate::ledger::Acceptance;
     use crate::testing::{Scratch, cluster::cluster};
 
@@ -157,37 +156,5 @@ mod tests {
         );
         put(FILES[1], "");
         assert!(open().unreadable()[0].contains("minors"));
-    }
-
-    #[test]
-    fn whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice() {
-        let scratch = Scratch::new();
-        let roots = [scratch.path()];
-        let folder = scratch.path().join("ledger");
-        let open = || Ledger::open(&folder, crate::boot::clock()).unwrap();
-        let old = serde_json::from_str::<Stored>(KEPT).unwrap().pins;
-        let old = old.booted(&crate::boot::clock()().boot_id);
-        let new = old.clone().tried(Some("why".to_owned()));
-        assert!(open().change_pins(|_| old.clone()).unwrap());
-
-        let (ledger, before) = (open(), disk::read(&roots));
-        steps::record(usize::MAX);
-        assert!(ledger.change_pins(|_| new.clone()).unwrap());
-        let taken = steps::recorded();
-        for count in 0..=taken.len() {
-            let mut trees = disk::cut(&before, &taken[..count]);
-            trees.insert(disk::killed(&before, &taken[..count]));
-            for tree in trees {
-                disk::put(&roots, &tree);
-                let found = open().pins();
-                assert!(
-                    found == new || found == old && count < taken.len(),
-                    "after step {count}: {found:?}"
-                );
-                assert!(!open().change_pins(|pins| pins).unwrap());
-                durable::remove(&folder.join(FILES[0])).unwrap();
-                assert_eq!(open().pins(), found, "the copy, after step {count}");
-            }
-        }
     }
 }
