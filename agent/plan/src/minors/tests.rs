@@ -233,10 +233,10 @@ fn a_minor_is_written_alone() {
 fn a_step_restarts_no_other_program_than_its_own() {
     use crate::render::{EtcdWish, static_pods};
 
-    // kubeadm sorts such an argument among its own until 1.35, and puts it behind them later.
-    let early = "{extraArgs: {a-first: x}}";
-    let more = format!("embedded, etcd: {early}, apiServer: {early}, scheduler: {early}");
-    let config = config("controlplane", "v1.35", &more);
+    // kubeadm sorts such arguments among its own until 1.35, and puts them behind those later.
+    let more = "embedded, etcd: {extraArgs: {heartbeat-interval: '200'}}, \
+        apiServer: {extraArgs: {event-ttl: 2h}}, scheduler: {extraArgs: {kube-api-burst: '50'}}";
+    let config = config("controlplane", "v1.35", more);
     let facts = crate::facts::HostFacts::at("192.0.2.9".parse().unwrap());
     let pods = |pins: &Pins| {
         let runs = pins.run(config.clone(), &all());
