@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use machine_config::removed_apis;
 use machine_plan::desired::Desired;
-use machine_plan::membership::Member;
 use machine_plan::minors::{Part, minor_of, skew};
 use machine_plan::observed::Observed;
 use machine_plan::render::CONTROLLERS;
@@ -25,12 +24,6 @@ pub(crate) async fn of_api_server(client: &KubeClient) -> Option<u16> {
     minor_of(said.ok()?.ok()?["gitVersion"].as_str()?)
 }
 
-/// This machine's member of etcd, as a look has seen it.
-pub fn own_member<'a>(desired: &Desired, observed: &'a Observed) -> Option<&'a Member> {
-    let etcd = &observed.etcd;
-    etcd.own(&desired.etcd.peer_url, etcd.members.seen()?)
-}
-
 impl Node {
     pub(crate) async fn api_server_minor(&self, entry: &Entry) -> Option<u16> {
         of_api_server(&self.kube.client(&self.access(entry)).ok()?).await
@@ -45,13 +38,10 @@ impl Node {
         (desired, observed): (&Desired, &Observed),
     ) -> Option<u16> {
         match part {
-            Part::Etcd => minor_of(
-                &observed
-                    .etcd
-                    .told
-                    .get(&own_member(desired, observed)?.id)?
-                    .version,
-            ),
+            Part::Etcd => {
+                let own = observed.etcd.own_id(&desired.etcd.peer_url)?;
+                minor_of(&observed.etcd.told.get(&own)?.version)
+            }
             Part::ApiServer => self.api_server_minor(entry).await,
             Part::Controllers => {
                 for ((name, port), wanted) in CONTROLLERS.into_iter().zip(&desired.controllers) {

@@ -3,7 +3,6 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::endpoint;
-use machine_node::minors::own_member;
 use machine_plan::minors::Part;
 
 use super::NodeControl;
@@ -39,9 +38,9 @@ impl Raises for NodeControl {
                 .current()
                 .zip(self.board.intermediates())
                 .ok_or("there is no config")?;
-            let own = own_member(&last.desired, &last.observed)
-                .ok_or("etcd does not list this machine's member")?;
-            Ok(self.node.has_fresh_copy(&entry, own.id).await)
+            let own = last.observed.etcd.own_id(&last.desired.etcd.peer_url);
+            let own = own.ok_or("this machine is no member of etcd yet")?;
+            Ok(self.node.has_fresh_copy(&entry, own).await)
         }
         .boxed()
     }

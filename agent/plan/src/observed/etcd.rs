@@ -23,7 +23,7 @@ pub struct EtcdSeen {
     /// whether one of them listens.
     #[serde(rename = "etcd_listens")]
     pub listens: Probe<()>,
-    /// What this machine remembers of having joined etcd's cluster: `Absent` also on its first member.
+    /// What this machine remembers of having joined etcd's cluster: its first member does once it is listed.
     pub membership: Probe<Membership>,
     /// etcd's members, as one with a vote lists them: `Absent` is that none is known.
     pub members: Probe<Vec<Member>>,
@@ -76,5 +76,27 @@ impl EtcdSeen {
             Some(joined) => member.id == joined.id,
             None => member.peer_urls.iter().any(|url| url == peer_url),
         })
+    }
+
+    /// The number of that member, also where this look got no list: a settled machine's next look is minutes away.
+    pub fn own_id(&self, peer_url: &str) -> Option<MemberId> {
+        let remembered = self.membership.seen().map(|joined| joined.id);
+        remembered.or_else(|| Some(self.own(peer_url, self.members.seen()?)?.id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_knows_its_member_without_a_list() {
+        let mut seen = EtcdSeen {
+            members: Probe::Unreadable("no answer".to_owned()),
+            ..EtcdSeen::default()
+        };
+        assert_eq!(seen.own_id("https://192.0.2.9:2380"), None);
+        seen.membership = Probe::Seen(Membership::of(&[], MemberId(7), "cp1", true));
+        assert_eq!(seen.own_id("https://192.0.2.9:2380"), Some(MemberId(7)));
     }
 }
