@@ -95,7 +95,7 @@ minors *minors="1.36 1.35":
 crossing: && (booted-older "stories-crossing")
     OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just spaces namespaces-minors
 
-# The same for three booted control planes and a worker, under requests. Emulated, about three hours.
+# The same for three booted control planes and a worker, under requests. Emulated, more than three hours.
 crossing-ha: (booted-older "stories-crossing-ha")
 
 [private]
