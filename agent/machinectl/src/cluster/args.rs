@@ -56,7 +56,7 @@ pub struct CreateArgs {
     /// How many workers, besides them.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=20))]
     pub workers: u8,
-    /// The Kubernetes version; without it the image's, which is the only one that it runs.
+    /// One of the image's Kubernetes versions, such as v1.36; without it the newest. A rollout raises an older one.
     #[arg(long, value_name = "VERSION")]
     pub kubernetes_version: Option<String>,
     /// What each machine has.

@@ -43,7 +43,7 @@ impl Image {
         &self.folder
     }
 
-    /// The Kubernetes version of a cluster of this image: its own, whatever is said.
+    /// The Kubernetes version of a cluster of this image: its newest, or the one of its own that is said, also by its minor alone.
     pub(super) fn kubernetes(&self, said: Option<&str>) -> Result<String, Failure> {
         let path = self.part("manifest");
         // An image of an earlier version does not say what it has.
@@ -51,17 +51,28 @@ impl Image {
             true => files::read_text(&path)?,
             false => String::new(),
         };
-        let first = manifest.lines().next().unwrap_or_default();
-        match (first.strip_prefix("kubernetes ").map(str::trim), said) {
-            (Some(has), Some(said)) if has != said => Err(Failure::usage(format!(
-                "image {} runs Kubernetes {has}, not {said}",
-                self.folder.display()
-            ))
-            .next("leave --kubernetes-version out, or name an image that has it")),
-            (Some(has), _) => Ok(has.to_owned()),
-            (None, Some(said)) => Ok(said.to_owned()),
-            (None, None) => Ok(KubernetesVersion::NEWEST.to_string()),
+        let has: Vec<_> = manifest
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+            .filter(|(name, _)| matches!(*name, "kubernetes" | "older-kubernetes"))
+            .map(|(_, version)| version.trim())
+            .collect();
+        let Some(said) = said else {
+            let newest = KubernetesVersion::NEWEST.to_string();
+            return Ok(has.first().map_or(newest, |&own| own.to_owned()));
+        };
+        let fits = |own: &&str| {
+            *own == said || own.rsplit_once('.').is_some_and(|(minor, _)| minor == said)
+        };
+        if has.is_empty() || has.iter().any(fits) {
+            return Ok(said.to_owned());
         }
+        Err(Failure::usage(format!(
+            "image {} runs Kubernetes {}, not {said}",
+            self.folder.display(),
+            has.join(" or ")
+        ))
+        .next("leave --kubernetes-version out, or name an image that has it"))
     }
 
     /// The path of a part.
@@ -74,13 +85,36 @@ impl Image {
 mod tests {
     use super::*;
 
+    fn image_in(folder: &Path) -> Image {
+        for part in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
+            std::fs::File::create(folder.join(part)).unwrap();
+        }
+        Image::open(folder).unwrap()
+    }
+
+    #[test]
+    fn a_cluster_may_begin_with_an_older_minor_of_its_image() {
+        let folder = tempfile::tempdir().unwrap();
+        let image = image_in(folder.path());
+        let manifest =
+            "kubernetes v1.37.3\netcd v3.7.4\nolder-kubernetes v1.36.8\nolder-etcd v3.6.9\n";
+        let path = image.part("manifest");
+        files::write(&path, manifest.as_bytes(), files::Access::Everyone).unwrap();
+        assert_eq!(image.kubernetes(None).unwrap(), "v1.37.3");
+        for said in ["v1.37.3", "v1.37", "v1.36.8", "v1.36"] {
+            assert_eq!(image.kubernetes(Some(said)).unwrap(), said);
+        }
+        for said in ["v1.35", "v1.36.7", "v1.3", "v1", "1.36", "v3.6", ""] {
+            let refused = image.kubernetes(Some(said)).unwrap_err().message;
+            let expected = format!("runs Kubernetes v1.37.3 or v1.36.8, not {said}");
+            assert!(refused.ends_with(&expected), "{refused}");
+        }
+    }
+
     #[test]
     fn a_cluster_gets_the_kubernetes_that_its_image_has() {
         let folder = tempfile::tempdir().unwrap();
-        for part in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
-            std::fs::File::create(folder.path().join(part)).unwrap();
-        }
-        let image = Image::open(folder.path()).unwrap();
+        let image = image_in(folder.path());
         let newest = KubernetesVersion::NEWEST.to_string();
         assert_eq!(image.kubernetes(None).unwrap(), newest);
         assert_eq!(image.kubernetes(Some("v1.20.2")).unwrap(), "v1.20.2");
