@@ -277,6 +277,7 @@ async fn give(
     release: Option<&Release>,
 ) -> Result<StartRolloutResponse, Failure> {
     let (verb, mut progress) = ("rollout start", Progress::new(link.target().label()));
+    let given = release.map_or("order", |_| "release");
     let blobs = release.map(Release::stream).transpose()?;
     let blobs = futures_util::StreamExt::flatten(tokio_stream::iter(blobs)).filter_map(|sent| {
         match sent.part? {
@@ -297,8 +298,8 @@ async fn give(
     {
         match answer.percent / 20 * 20 {
             _ if answer.rollout.is_some() || !answer.refused.is_empty() => return Ok(answer),
-            0 => progress.tell("release", &answer.step),
-            percent => progress.tell("release", &format!("{}, {percent} %", answer.step)),
+            0 => progress.tell(given, &answer.step),
+            percent => progress.tell(given, &format!("{}, {percent} %", answer.step)),
         }
     }
     Err(Failure::failed(format!(
