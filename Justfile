@@ -98,6 +98,12 @@ crossing: && (booted-older "stories-crossing")
 # The same for three booted control planes and a worker, under requests. Emulated, more than three hours.
 crossing-ha: (booted-older "stories-crossing-ha")
 
+# Its last part alone: four machines begin on the release with Kubernetes 1.35, and are raised under requests. Emulated, two hours.
+raising-ha: binaries qemu nextest
+    MACHINED_IMAGE="$(MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 image/build.sh)" \
+        MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
+        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile stories-raising-ha
+
 [private]
 booted-older stories: binaries qemu nextest
     MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 \

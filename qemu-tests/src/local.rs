@@ -34,7 +34,18 @@ impl<'a> LocalCluster<'a> {
         control_planes: usize,
         workers: usize,
     ) -> anyhow::Result<()> {
-        self.machinectl(&[
+        self.create_upgradable_with(image, control_planes, workers, &[])
+    }
+
+    /// The same, with further arguments of `cluster create`.
+    pub fn create_upgradable_with(
+        &self,
+        image: &Image,
+        control_planes: usize,
+        workers: usize,
+        more: &[&str],
+    ) -> anyhow::Result<()> {
+        let create = [
             "cluster",
             "create",
             self.name,
@@ -42,8 +53,8 @@ impl<'a> LocalCluster<'a> {
             &format!("--image={}", image.folder().display()),
             &format!("--control-planes={control_planes}"),
             &format!("--workers={workers}"),
-        ])
-        .map(drop)
+        ];
+        self.machinectl(&[&create, more].concat()).map(drop)
     }
 
     /// Runs a command in its context.

@@ -22,7 +22,8 @@ impl<'a> Crossing<'a> {
         workers: &'static [&'static str],
     ) -> anyhow::Result<Self> {
         let cluster = LocalCluster::new(shop.path(), "minors")?;
-        cluster.create_upgradable(&Image::from_env()?, control_planes.len(), workers.len())?;
+        let (image, oldest) = (Image::from_env()?, ["--kubernetes-version=v1.35"]);
+        cluster.create_upgradable_with(&image, control_planes.len(), workers.len(), &oldest)?;
         Ok(Self {
             cluster,
             control_planes,
@@ -61,6 +62,10 @@ impl<'a> Crossing<'a> {
                 .machinectl(&["logs", "kubelet", "-n", worker])?;
             ensure!(!log.contains("Failed to update lease"), "{log}");
         }
+        self.raise_kubernetes()
+    }
+
+    fn raise_kubernetes(&self) -> anyhow::Result<()> {
         self.rollout(&["--kubernetes", "v1.37"], 2 * UPGRADED)?;
         self.runs("v1.37.", "3.7.")
     }
@@ -121,6 +126,20 @@ fn three_control_planes_and_a_worker_cross_them_and_no_request_is_lost() -> anyh
     let requests = Requests::begin(&crossing.cluster)?;
     requests.outlast(|| crossing.update())?;
     requests.outlast(|| crossing.raise())?;
+    drop(crossing);
+    shop.done();
+    Ok(())
+}
+
+/// The last part of that alone: the image is the release's own, and new members have its newest etcd.
+#[test]
+fn four_machines_that_begin_on_the_release_are_raised_and_no_request_is_lost() -> anyhow::Result<()>
+{
+    let shop = Workshop::new("raising-ha")?;
+    let crossing = Crossing::create(&shop, &["cp1", "cp2", "cp3"], &["w1"])?;
+    let requests = Requests::begin(&crossing.cluster)?;
+    crossing.runs("v1.35.", "3.7.")?;
+    requests.outlast(|| crossing.raise_kubernetes())?;
     drop(crossing);
     shop.done();
     Ok(())
