@@ -27,18 +27,8 @@ impl<'a> LocalCluster<'a> {
         })
     }
 
-    /// Makes it of machines that start by their firmware, and so can take a release.
+    /// Makes it of machines that start by their firmware, and so can take a release; `more` goes to `cluster create`.
     pub fn create_upgradable(
-        &self,
-        image: &Image,
-        control_planes: usize,
-        workers: usize,
-    ) -> anyhow::Result<()> {
-        self.create_upgradable_with(image, control_planes, workers, &[])
-    }
-
-    /// The same, with further arguments of `cluster create`.
-    pub fn create_upgradable_with(
         &self,
         image: &Image,
         control_planes: usize,

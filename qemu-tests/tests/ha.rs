@@ -82,7 +82,7 @@ fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
 fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("ha-upgrade")?);
     let cluster = LocalCluster::new(shop.path(), "up")?;
-    cluster.create_upgradable(&image, 3, 1)?;
+    cluster.create_upgradable(&image, 3, 1, &[])?;
     let requests = Requests::begin(&cluster)?;
 
     let release = release("0.0.1")?;

@@ -23,7 +23,7 @@ impl<'a> Crossing<'a> {
     ) -> anyhow::Result<Self> {
         let cluster = LocalCluster::new(shop.path(), "minors")?;
         let (image, oldest) = (Image::from_env()?, ["--kubernetes-version=v1.35"]);
-        cluster.create_upgradable_with(&image, control_planes.len(), workers.len(), &oldest)?;
+        cluster.create_upgradable(&image, control_planes.len(), workers.len(), &oldest)?;
         Ok(Self {
             cluster,
             control_planes,
