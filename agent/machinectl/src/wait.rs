@@ -1,14 +1,15 @@
 //! Waiting for a machine, visibly: one line on standard error for everything that changes.
 
 mod boots;
+mod progress;
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use machine_config::Role;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
 pub use boots::{gone, rebooted, restarted};
+pub use progress::Progress;
 
 use crate::client::Link;
 use crate::failure::{Failure, Kind};
@@ -38,70 +39,6 @@ pub enum Reached {
     NextBoot,
     /// Only an order from a person is missing.
     NeedsBootstrap,
-}
-
-/// Prints what changes, with the time since it began.
-#[derive(Debug)]
-pub struct Progress {
-    name: String,
-    began: Instant,
-    shown: BTreeMap<String, String>,
-}
-
-impl Progress {
-    /// Begins now.
-    pub fn new(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            began: Instant::now(),
-            shown: BTreeMap::new(),
-        }
-    }
-
-    /// A thing's name, and the time that counts from an earlier moment.
-    pub fn since(name: &str, began: Instant) -> Self {
-        Self {
-            began,
-            ..Self::new(name)
-        }
-    }
-
-    /// That needs no line.
-    pub fn knows(&mut self, thing: &str, state: &str) {
-        self.shown.insert(thing.to_owned(), state.to_owned());
-    }
-
-    /// Prints one line if it differs from the last one about the same thing.
-    pub fn tell(&mut self, thing: &str, state: &str) {
-        if self.shown.get(thing).is_some_and(|shown| shown == state) {
-            return;
-        }
-        self.knows(thing, state);
-        crate::tell!(
-            "[{:>6}] {}: {thing}: {state}",
-            time::span(self.began.elapsed()),
-            self.name
-        );
-    }
-
-    fn status(&mut self, status: &StatusResponse) {
-        self.tell("generation", &status.generation.to_string());
-        for stage in &status.stages {
-            let state = match stage.message.is_empty() {
-                true => stage.verdict.clone(),
-                false => format!("{} ({})", stage.verdict, stage.message),
-            };
-            self.tell(&stage.name, &state);
-        }
-        if is_node(status) {
-            let ready = if status.node_ready {
-                "Ready"
-            } else {
-                "not Ready"
-            };
-            self.tell("kubernetes node", ready);
-        }
-    }
 }
 
 /// Waits until the goal is reached or the time is up.
@@ -154,7 +91,9 @@ async fn watch(
 ) -> Result<Reached, Failure> {
     let mut link = None;
     loop {
-        match ask(session, target, &mut link).await {
+        let subject = waiting_for(last.as_ref().filter(|_| link.is_some()));
+        let answer = progress.during(&subject, Box::pin(ask(session, target, &mut link)));
+        match answer.await {
             Ok(status) => {
                 progress.tell("connection", "up");
                 progress.status(&status);
@@ -176,6 +115,26 @@ async fn watch(
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Names the stages that are not done yet, according to the machine's latest status.
+fn waiting_for(status: Option<&StatusResponse>) -> String {
+    let Some(status) = status else {
+        return "the machine API".to_owned();
+    };
+    let pending = |stage: &&Stage| !matches!(stage.verdict.as_str(), "settled" | "held");
+    let describe = |stage: &Stage| match stage.message.as_str() {
+        "" => format!("stage {}", stage.name),
+        message => format!("stage {} ({message})", stage.name),
+    };
+    let stages: Vec<_> = status.stages.iter().filter(pending).map(describe).collect();
+    if !stages.is_empty() {
+        stages.join(", ")
+    } else if is_node(status) && !status.node_ready {
+        "the node to be Ready".to_owned()
+    } else {
+        "the config to take effect".to_owned()
     }
 }
 
@@ -327,6 +286,15 @@ mod tests {
             stages: stages.collect(),
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn reminders_name_only_the_stages_that_are_in_progress() {
+        assert_eq!(waiting_for(None), "the machine API");
+        let dns = status(&[("settled", ""), ("blocked", "CoreDNS"), ("held", "by s")]);
+        assert_eq!(waiting_for(Some(&dns)), "stage s (CoreDNS)");
+        let settled = status(&[("settled", "")]);
+        assert_eq!(waiting_for(Some(&settled)), "the node to be Ready");
     }
 
     #[test]

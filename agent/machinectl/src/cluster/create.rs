@@ -116,7 +116,8 @@ async fn new(folder: &Path, args: &CreateArgs, progress: &mut Progress) -> Resul
     let version = image.kubernetes(args.kubernetes_version.as_deref())?;
     let state = plan::machines(args)?;
     progress.tell("speed", "trying a small machine");
-    let speed = probe::measure(&image).await?;
+    let probing = progress.during("the speed test", probe::measure(&image));
+    let speed = probing.await?;
     progress.tell("speed", &described(speed));
     let state = State {
         boots: Some(Boots {
@@ -218,7 +219,8 @@ impl Making<'_> {
         };
         let deadline = self.speed.deadline(ENROL_SECONDS);
         progress.tell("enrolment", "waiting for the machine to answer");
-        let told = match self.insist(target, deadline, "enrol", try_once).await? {
+        let enrolling = Box::pin(self.insist(target, deadline, "enrol", try_once));
+        let told = match progress.during("the machine to boot", enrolling).await? {
             Some(generation) => format!("accepted as generation {generation}"),
             None => "it has its config already".to_owned(),
         };
@@ -238,7 +240,8 @@ impl Making<'_> {
             Ok(Some(answer.order))
         };
         let deadline = self.speed.deadline(ACCEPT_SECONDS);
-        let told = match self.insist(target, deadline, "bootstrap", try_once).await? {
+        let ordering = Box::pin(self.insist(target, deadline, "bootstrap", try_once));
+        let told = match progress.during("the machine API", ordering).await? {
             Some(order) => format!("ordered ({order})"),
             None => "ordered before".to_owned(),
         };

@@ -1,0 +1,117 @@
+//! Progress lines on standard error for commands that wait.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use machined_proto::v1::StatusResponse;
+
+use super::is_node;
+use crate::time;
+
+/// After this long without a line, a wait prints what it is still waiting for.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Prints state changes, each with the time since the command started.
+#[derive(Debug)]
+pub struct Progress {
+    name: String,
+    began: Instant,
+    shown: BTreeMap<String, String>,
+    last_line: tokio::time::Instant,
+}
+
+impl Progress {
+    /// Counts the time from now. `name` starts every line.
+    pub fn new(name: &str) -> Self {
+        Self::since(name, Instant::now())
+    }
+
+    /// Counts the time from `began`.
+    pub fn since(name: &str, began: Instant) -> Self {
+        Self {
+            name: name.to_owned(),
+            began,
+            shown: BTreeMap::new(),
+            last_line: tokio::time::Instant::now(),
+        }
+    }
+
+    /// Records a state without printing it.
+    pub fn knows(&mut self, thing: &str, state: &str) {
+        self.shown.insert(thing.to_owned(), state.to_owned());
+    }
+
+    /// Prints one line if it differs from the last one about the same thing.
+    pub fn tell(&mut self, thing: &str, state: &str) {
+        if self.shown.get(thing).is_some_and(|shown| shown == state) {
+            return;
+        }
+        self.knows(thing, state);
+        self.print(&format!("{thing}: {state}"));
+    }
+
+    /// Runs `work`, and prints "still waiting for `subject`" whenever nothing was printed for 30 seconds.
+    pub async fn during<T>(&mut self, subject: &str, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                // The reminder comes first, or a polling loop with instant answers would never print one.
+                biased;
+                () = tokio::time::sleep_until(self.last_line + REMINDER_INTERVAL) => {
+                    self.print(&format!("still waiting for {subject}"));
+                }
+                result = &mut work => return result,
+            }
+        }
+    }
+
+    fn print(&mut self, line: &str) {
+        self.last_line = tokio::time::Instant::now();
+        let elapsed = time::span(self.began.elapsed());
+        crate::tell!("[{elapsed:>6}] {}: {line}", self.name);
+    }
+
+    pub(super) fn status(&mut self, status: &StatusResponse) {
+        self.tell("generation", &status.generation.to_string());
+        for stage in &status.stages {
+            let state = match stage.message.as_str() {
+                "" => stage.verdict.clone(),
+                message => format!("{} ({message})", stage.verdict),
+            };
+            self.tell(&stage.name, &state);
+        }
+        if is_node(status) {
+            let ready = if status.node_ready {
+                "Ready"
+            } else {
+                "not Ready"
+            };
+            self.tell("kubernetes node", ready);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_wait_prints_a_line_every_30_seconds() {
+        let (start, mut progress) = (Instant::now(), Progress::new("cp1"));
+        progress.during("x", sleep(Duration::from_secs(100))).await;
+        assert_eq!((progress.last_line - start).as_secs(), 90);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn polling_an_unchanged_state_also_prints_reminders() {
+        let (start, mut progress) = (Instant::now(), Progress::new("cp1"));
+        for _ in 0..45 {
+            progress.during("x", async {}).await;
+            progress.tell("stage", "waiting");
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!((progress.last_line - start).as_secs(), 30);
+    }
+}
