@@ -46,9 +46,9 @@ install_from_backports() {
     quietly apt-get update || true # forget the extra suite again
 }
 
-# need_qemu: what boots images here, and firmware for machines that have their own.
+# need_qemu: installs QEMU, and the UEFI firmware and software TPM for machines that boot from their own disk.
 need_qemu() {
-    need_packages ovmf
+    need_packages ovmf swtpm
     if ! command -v qemu-system-x86_64 >/dev/null || ! command -v qemu-img >/dev/null; then
         install_from_backports qemu-system-x86 qemu-utils
     fi

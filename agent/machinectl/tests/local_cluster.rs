@@ -161,3 +161,83 @@ fn all_machines_are_stopped_unless_one_is_named() {
     );
     assert_eq!(states(), (0, 2));
 }
+
+/// A stopped cluster that boots through firmware. Its QEMU is a script that records its arguments and exits with `qemu_exit_code`.
+fn firmware_cluster(qemu_exit_code: u8) -> Desk {
+    use std::os::unix::fs::PermissionsExt;
+    let desk = Desk::new(&["cp1"]);
+    assert_eq!(desk.run("cluster stop local").0, 0);
+    let path = desk.folder.join("cluster.json");
+    let mut state: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    state["boots"]["size"]["firmware"] = true.into();
+    std::fs::write(&path, state.to_string()).unwrap();
+    let qemu = desk.home.path().join("qemu-system-x86_64");
+    let script = format!("#!/bin/sh\necho \"$@\" >qemu-arguments\nexit {qemu_exit_code}\n");
+    std::fs::write(&qemu, script).unwrap();
+    std::fs::set_permissions(&qemu, std::fs::Permissions::from_mode(0o755)).unwrap();
+    desk
+}
+
+/// These tests need swtpm and OVMF: `just adapters` installs them.
+mod firmware {
+    mod real {
+        use std::os::unix::fs::symlink;
+        use std::os::unix::net::UnixStream;
+
+        use crate::{Desk, firmware_cluster};
+
+        fn install_as_swtpm(desk: &Desk, program: &str) {
+            symlink(program, desk.home.path().join("swtpm")).unwrap();
+        }
+
+        fn qemu_has_tpm(desk: &Desk) -> bool {
+            let arguments = std::fs::read_to_string(desk.folder.join("qemu-arguments")).unwrap();
+            arguments.contains("path=cp1.tpm/socket -tpmdev emulator")
+        }
+
+        fn swtpm_listens(desk: &Desk) -> bool {
+            UnixStream::connect(desk.folder.join("cp1.tpm/socket")).is_ok()
+        }
+
+        #[test]
+        fn swtpm_runs_from_start_to_stop() {
+            let desk = firmware_cluster(0);
+            install_as_swtpm(&desk, "/usr/bin/swtpm");
+            for stop in ["cluster stop local", "cluster destroy local"] {
+                let (code, _, err) = desk.run("cluster start local");
+                assert!(code == 0 && !err.contains("warning"), "{err}");
+                assert!(qemu_has_tpm(&desk) && swtpm_listens(&desk));
+                let pid = std::fs::read_to_string(desk.folder.join("cp1.tpm/pid")).unwrap();
+                assert_eq!(desk.run(stop).0, 0);
+                assert!(!std::fs::exists(format!("/proc/{}", pid.trim())).unwrap());
+            }
+        }
+
+        #[test]
+        fn swtpm_is_stopped_if_qemu_fails() {
+            let desk = firmware_cluster(1);
+            install_as_swtpm(&desk, "/usr/bin/swtpm");
+            let (code, _, err) = desk.run("cluster start local");
+            assert!(code == 1 && err.contains("qemu-system-x86_64"), "{err}");
+            assert!(qemu_has_tpm(&desk) && !swtpm_listens(&desk));
+        }
+
+        #[test]
+        fn without_a_working_swtpm_the_machine_starts_with_a_warning() {
+            let desk = firmware_cluster(0);
+            let starts_with_warning = |reason: &str| {
+                let (code, _, err) = desk.run("cluster start local");
+                assert_eq!(code, 0, "{err}");
+                assert!(
+                    err.contains(reason) && err.contains("adds minutes"),
+                    "{err}"
+                );
+                assert!(!qemu_has_tpm(&desk));
+            };
+            starts_with_warning("swtpm is not installed");
+            install_as_swtpm(&desk, "/usr/bin/false");
+            starts_with_warning("swtpm failed");
+        }
+    }
+}

@@ -78,8 +78,8 @@ pub struct Size {
     /// Disk of a machine, in GiB. It takes room only as it fills.
     #[arg(long, value_name = "GIB", default_value_t = 12, value_parser = clap::value_parser!(u16).range(8..))]
     pub disk: u16,
-    /// Start machines from their own disks by UEFI firmware, as servers do: then they can be upgraded. Without it they are handed a
-    /// kernel. Emulated machines take some minutes longer.
+    /// Boot the machines from their own disks through UEFI firmware, as servers do, so that they can be upgraded. By default QEMU
+    /// loads the kernel directly. If swtpm is installed, each machine gets a TPM; without one, emulated machines boot minutes slower.
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub firmware: bool,

@@ -11,8 +11,10 @@ mod manage;
 mod papers;
 mod plan;
 mod probe;
+mod process;
 mod start;
 mod state;
+mod tpm;
 mod vm;
 
 use args::ClusterCommand;

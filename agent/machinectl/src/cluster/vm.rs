@@ -2,16 +2,17 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use machine_pki::Secret;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::process::Pid;
 use tokio::process::Command;
 
 use super::args::Size;
 use super::image::Image;
 use super::probe::Speed;
+use super::process;
 use super::state::Machine;
+use super::tpm::Tpm;
 use crate::failure::Failure;
 use crate::files::{self, Access};
 
@@ -37,9 +38,6 @@ const FIRMWARE: [(&str, &str); 4] = [
         "/opt/homebrew/share/qemu/edk2-i386-vars.fd",
     ),
 ];
-
-/// How long QEMU may take to end by itself; it has nothing to save.
-const ENDING: Duration = Duration::from_secs(10);
 
 /// The files of one machine.
 #[derive(Clone, Debug)]
@@ -107,33 +105,12 @@ impl Place {
 
     /// The process, if it still is the one that was started for this machine.
     pub(super) fn process(&self) -> Option<Pid> {
-        let path = self.file("pid");
-        let text = std::fs::read_to_string(&path).ok()?;
-        let pid = Pid::from_raw(text.trim().parse().ok()?)?;
-        // A number may have been given to another process since: its command line tells.
-        let ours = command_line(pid)?.contains(path.to_str()?);
-        ours.then_some(pid)
+        process::find(&self.file("pid"))
     }
-}
 
-fn command_line(pid: Pid) -> Option<String> {
-    let number = pid.as_raw_nonzero();
-    if let Ok(bytes) = std::fs::read(format!("/proc/{number}/cmdline")) {
-        return Some(String::from_utf8_lossy(&bytes).into_owned());
+    fn tpm(&self) -> Tpm<'_> {
+        Tpm::new(&self.folder, &self.name)
     }
-    if Path::new("/proc/self").exists() {
-        return None;
-    }
-    let ps = ["-ww", "-o", "command=", "-p"];
-    let output = std::process::Command::new("ps")
-        .args(ps)
-        .arg(number.to_string())
-        .output()
-        .ok()?;
-    output
-        .status
-        .success()
-        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// QEMU or one of its tools is not there.
@@ -186,6 +163,7 @@ pub(super) async fn make(place: &Place, bundle: &Secret, start: &Start<'_>) -> R
             Failure::failed(format!("read {variables}: {}", files::plain(&error)))
         })?;
         files::write(&place.file("vars"), &first, Access::Owner)?;
+        place.tpm().erase().await?;
     }
 
     // A file rather than an argument: the process list is everyone's.
@@ -223,7 +201,15 @@ pub(super) async fn start(
         .args(start.speed.arguments());
     command.args(arguments(place, machine, start));
     command.args(started_by(place, start)?);
-    done(command, QEMU).await
+    if start.size.firmware {
+        command.args(place.tpm().start().await?);
+    }
+    let started = done(command, QEMU).await;
+    if started.is_err() {
+        // swtpm exits when QEMU disconnects, but this QEMU may never have connected.
+        place.tpm().stop().await?;
+    }
+    started
 }
 
 /// QEMU reads a comma as the next option unless it is doubled.
@@ -351,36 +337,8 @@ fn started_by(place: &Place, start: &Start<'_>) -> Result<Vec<OsString>, Failure
     ])
 }
 
-/// Ends a machine's process, if it still runs.
+/// Ends a machine's QEMU and swtpm processes, if they are running.
 pub(super) async fn stop(place: &Place) -> Result<(), Failure> {
-    let Some(pid) = place.process() else {
-        return Ok(());
-    };
-    let told = |error: rustix::io::Errno| {
-        Failure::failed(format!(
-            "stop {}: {}",
-            place.name,
-            files::plain(&error.into())
-        ))
-    };
-    for signal in [Signal::TERM, Signal::KILL] {
-        match kill_process(pid, signal) {
-            Err(rustix::io::Errno::SRCH) => return Ok(()),
-            other => other.map_err(told)?,
-        }
-        if tokio::time::timeout(ENDING, gone(pid)).await.is_ok() {
-            return Ok(());
-        }
-    }
-    Err(Failure::failed(format!(
-        "stop {}: process {} does not end",
-        place.name,
-        pid.as_raw_nonzero()
-    )))
-}
-
-async fn gone(pid: Pid) {
-    while test_kill_process(pid).is_ok() {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    process::stop(&place.file("pid"), &place.name).await?;
+    place.tpm().stop().await
 }
