@@ -135,7 +135,12 @@ done
 # The compiler's cache is some gigabytes that nobody needs until a version changes. Who builds just now keeps it.
 if [ -z "${KEEP_GO_CACHE:-}" ] && [ -d "$store/.cache" ]; then
     exec 9>"$store/.lock"
-    if flock -n 9; then rm -rf "$store/.cache"; fi
+    if flock -n 9; then mv -T "$store/.cache" "$(mktemp -d "$store/.trash.XXXXXX")"; fi
 fi
+# Deleting the cache's many small files can take minutes, so it runs in the background, detached from the lock and from the caller's
+# output. If the deletion is interrupted, the next run finishes it.
+for trash in "$store"/.trash.*; do
+    [ ! -d "$trash" ] || setsid -f flock -n "$trash" nice ionice -c 3 rm -rf "$trash" </dev/null >/dev/null 2>&1 9>&-
+done
 find "$store" -mindepth 1 -maxdepth 1 -type d ! -name '.*' -mtime +60 -exec rm -rf {} +
 printf '%s\n' "${result[@]}"
