@@ -242,7 +242,7 @@ fn succeeded(program: &str, args: &[&str], ran: Ran) -> anyhow::Result<String> {
     Ok(ran.stdout)
 }
 
-fn binary(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
+pub(crate) fn binary(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os(variable).map(PathBuf::from);
     path.ok_or_else(|| anyhow::anyhow!("{variable} must name the {name} to try: run `just test`"))
 }

@@ -1,14 +1,12 @@
 //! What a hypervisor does to a machine from outside: by QEMU's monitor, and by the guest agent's port.
 
-use std::io::{BufRead, BufReader, ErrorKind, Write};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use crate::{Deadline, Spec, Workshop};
+use crate::qmp::Channel;
+use crate::{Spec, Workshop};
 
 const MONITOR: &str = "qmp";
 const AGENT: &str = "qga";
@@ -34,47 +32,6 @@ pub(crate) fn arguments(shop: &Workshop, spec: &Spec) -> Vec<String> {
     .to_vec()
 }
 
-/// Commands go out as JSON, and answers come back as a line each.
-struct Channel(BufReader<UnixStream>);
-
-impl Channel {
-    fn open(socket: &Path) -> anyhow::Result<Self> {
-        let stream = UnixStream::connect(socket);
-        let stream = stream.with_context(|| format!("connect to {}", socket.display()))?;
-        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-        Ok(Self(BufReader::new(stream)))
-    }
-
-    fn send(&mut self, command: &str, arguments: &Value) -> anyhow::Result<()> {
-        let line = json!({"execute": command, "arguments": arguments});
-        Ok(writeln!(self.0.get_mut(), "{line}")?)
-    }
-
-    /// The next message of which this holds; greetings and events come in between.
-    fn next(&mut self, what: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-        let (deadline, mut line) = (Deadline::new(180, what), Vec::new());
-        loop {
-            match self.0.read_until(b'\n', &mut line) {
-                Ok(0) => bail!("the machine went away before {what}"),
-                Ok(_) => match serde_json::from_slice(&std::mem::take(&mut line))? {
-                    message if wanted(&message) => return Ok(message),
-                    _ => {}
-                },
-                Err(error) if error.kind() == ErrorKind::WouldBlock => drop(deadline.left()?),
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    fn ask(&mut self, command: &str, arguments: &Value) -> anyhow::Result<Value> {
-        self.send(command, arguments)?;
-        let answers = |said: &Value| said.get("return").or(said.get("error")).is_some();
-        let mut answer = self.next(&format!("an answer to {command}"), answers)?;
-        ensure!(answer["error"].is_null(), "{}", answer["error"]["desc"]);
-        Ok(answer["return"].take())
-    }
-}
-
 /// Of a machine that was booted with [`Spec::hypervisor`].
 pub struct Hypervisor {
     monitor: Channel,
@@ -84,8 +41,7 @@ pub struct Hypervisor {
 impl Hypervisor {
     /// Once the machine has said something on its console.
     pub fn of(shop: &Workshop, spec: &Spec) -> anyhow::Result<Self> {
-        let mut monitor = Channel::open(&socket(shop, spec, MONITOR))?;
-        monitor.ask("qmp_capabilities", &json!({}))?;
+        let monitor = Channel::monitor(&socket(shop, spec, MONITOR))?;
         let agent = Channel::open(&socket(shop, spec, AGENT))?;
         Ok(Self { monitor, agent })
     }

@@ -9,6 +9,7 @@ mod hypervisor;
 mod local;
 mod lone;
 pub mod netns;
+mod qmp;
 mod registry;
 mod releases;
 mod requests;
@@ -16,7 +17,9 @@ mod seed;
 mod serial;
 mod server;
 mod shell;
+mod snapshot;
 mod storage;
+mod tpm;
 mod vm;
 mod web;
 
@@ -28,12 +31,16 @@ pub use deadline::{Deadline, factor};
 pub use emulation::emulated;
 pub use hypervisor::Hypervisor;
 pub use local::LocalCluster;
-pub use lone::{begun, booted, lone_control_plane, ready_kubeconfig, settled};
+pub use lone::{
+    booted, lone_control_plane, ready_kubeconfig, restore_ready_cluster, restore_unconfigured,
+    reusable_control_plane, settled,
+};
 pub use registry::{Pushed, Registry, peer};
 pub use releases::{UPGRADED, release, upgradable, upgrade};
 pub use requests::Requests;
 pub use seed::{seed_in_a_drive, seed_on_a_disk};
 pub use server::{Server, empty_disk};
+pub use snapshot::cached_files;
 pub use storage::Storage;
 pub use vm::{Image, Lan, Machine, REGISTRY, Spec, Workshop};
 pub use web::serve;

@@ -2,24 +2,47 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{Image, Machine, Spec, Workshop, enrolment, gen_config_to_boot, kubectl, machinectl};
+use crate::command::binary;
+use crate::snapshot::{self, Key};
+use crate::{
+    Image, Machine, Spec, Workshop, emulated, enrolment, gen_config_to_boot, kubectl, machinectl,
+};
 
 /// The folder of its documents, and its machine as it is booted: with its trust anchor and a shell.
 pub fn lone_control_plane(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
+    generate_documents(home)?;
+    documents_and_spec(home)
+}
+
+/// Like [`lone_control_plane`], but with the same secrets as in earlier runs, so that snapshots can be reused.
+pub fn reusable_control_plane(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
+    let key = Key::new("lone control plane")
+        .with_file(&binary("MACHINECTL", "machinectl")?)?
+        .with(include_str!("lone.rs"))
+        .with(include_str!("command.rs"))
+        .with(std::env::var("KUBERNETES_VERSION").unwrap_or_default())
+        .with([u8::from(emulated())]);
+    snapshot::files_by_key(home, key, generate_documents)?;
+    documents_and_spec(home)
+}
+
+fn generate_documents(home: &Path) -> anyhow::Result<()> {
     let words = "--name demo --endpoint 10.0.2.15:6443 --control-planes cp1 --cert-sans 127.0.0.1 \
                  --node-subnets 10.0.2.0/24 --allow-scheduling-on-control-planes";
     let words: Vec<_> = words.split_whitespace().collect();
     let demo = gen_config_to_boot(home, "demo", &words)?;
+    enrolment(home, &demo, "cp1").map(drop)
+}
+
+fn documents_and_spec(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
+    let anchor = std::fs::read(home.join("cp1.enrolment"))?;
     let spec = Spec {
         name: "cp1".to_owned(),
-        credentials: vec![(
-            "machined.enrolment".to_owned(),
-            enrolment(home, &demo, "cp1")?,
-        )],
+        credentials: vec![("machined.enrolment".to_owned(), anchor)],
         shell: true,
         ..Spec::default()
     };
-    Ok((demo, spec))
+    Ok((home.join("demo"), spec))
 }
 
 /// Boots it and waits for these words on its console. Returns it with what `-n` wants.
@@ -30,8 +53,24 @@ pub fn booted(
 ) -> anyhow::Result<(Machine, String)> {
     let machine = Machine::boot(image, shop, spec)?;
     machine.console(words, 120)?;
-    let node = format!("{}={}", spec.name, machine.api);
+    let node = node_argument(spec, &machine);
     Ok((machine, node))
+}
+
+/// Restores a machine that waits for its first config. Returns the machine and the value for `-n`.
+pub fn restore_unconfigured(
+    at: (&Image, &Workshop),
+    spec: &Spec,
+) -> anyhow::Result<(Machine, String)> {
+    let machine = snapshot::restore(at, spec, Key::new("unconfigured"), |machine| {
+        machine.console("machined: maintenance", 180).map(drop)
+    })?;
+    let node = node_argument(spec, &machine);
+    Ok((machine, node))
+}
+
+fn node_argument(spec: &Spec, machine: &Machine) -> String {
+    format!("{}={}", spec.name, machine.api)
 }
 
 /// Waits until everything on a machine is as its config says.
@@ -51,19 +90,29 @@ pub fn ready_kubeconfig(home: &Path, machine: &Machine, node: &str) -> anyhow::R
     Ok(kubeconfig)
 }
 
-/// Boots it, and makes it the cluster that this config describes. Returns it with what `-n` wants and a kubeconfig.
-pub fn begun(
+/// Restores a one-node cluster that was bootstrapped with `config` and is Ready.
+///
+/// Returns the machine, the value for `-n` and a kubeconfig. Use it with [`reusable_control_plane`].
+pub fn restore_ready_cluster(
     (image, shop): (&Image, &Workshop),
     spec: &Spec,
     config: &Path,
 ) -> anyhow::Result<(Machine, String, PathBuf)> {
     let home = shop.path();
-    let (machine, node) = booted((image, shop), spec, "machined: maintenance")?;
-    let config = config.display().to_string();
-    machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
-    machine.console("cp1 serves the machine API, generation 1", 120)?;
-    machinectl(home, &["bootstrap", "-n", &node], 60)?;
-    settled(home, &node)?;
+    let state = Key::new("ready cluster").with_file(config)?;
+    let machine = snapshot::restore((image, shop), spec, state, |machine| {
+        let (node, config) = (node_argument(spec, machine), config.display().to_string());
+        machine.console("machined: maintenance", 120)?;
+        machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
+        machine.console("cp1 serves the machine API, generation 1", 120)?;
+        machinectl(home, &["bootstrap", "-n", &node], 60)?;
+        settled(home, &node)?;
+        // The restored machine has other ports, and gets its own kubeconfig.
+        Ok(std::fs::remove_file(ready_kubeconfig(
+            home, machine, &node,
+        )?)?)
+    })?;
+    let node = node_argument(spec, &machine);
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
     Ok((machine, node, kubeconfig))
 }

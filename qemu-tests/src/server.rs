@@ -19,9 +19,11 @@ const OWNER: &str = "a0baa8a3-041d-48a8-bc87-c36d121b5e3d";
 pub struct Server {
     /// A disk or a medium (`*.iso`) that is plugged in by USB, and that the firmware boots where its own disk starts nothing.
     pub stick: Option<PathBuf>,
-    /// Whether an emulated one has a time of its own, as machines without firmware do: it takes two minutes more to start, and
-    /// is never late afterwards.
+    /// Whether an emulated server's clock counts instructions (`-icount`), as on machines without firmware. The server boots more
+    /// slowly, but timeouts inside it do not expire on a busy host.
     pub own_time: bool,
+    /// Whether the server has no TPM. By default it has a software TPM.
+    pub without_tpm: bool,
     /// A second NVMe disk, whose serial number is `data`.
     pub data: Option<PathBuf>,
     /// Whether its firmware asks the network what to start, where its own disk starts nothing: it is told the URL of `registry`.

@@ -1,7 +1,7 @@
 //! A root shell in the guest, for stories that cause faults: a unit that only
 //! the story's own machine is given, on a serial port that only it has.
 
-use std::io::Write;
+use std::io::{Cursor, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
@@ -48,8 +48,8 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    /// QEMU makes the socket before it starts the guest.
-    pub(crate) fn connect(socket: &Path) -> anyhow::Result<Self> {
+    /// QEMU makes the socket before it starts the guest. In a `resumed` machine the shell is already running.
+    pub(crate) fn connect(socket: &Path, resumed: bool) -> anyhow::Result<Self> {
         let deadline = Deadline::new(20, "QEMU's shell socket");
         let stream = loop {
             match UnixStream::connect(socket) {
@@ -58,7 +58,13 @@ impl Shell {
             }
             std::thread::yield_now();
         };
-        let serial = Serial::follow(stream.try_clone()?, &socket.with_extension("shell.log"))?;
+        let greeting = if resumed {
+            format!("{BEGINS}\n")
+        } else {
+            String::new()
+        };
+        let output = Cursor::new(greeting).chain(stream.try_clone()?);
+        let serial = Serial::follow(output, &socket.with_extension("shell.log"))?;
         Ok(Self {
             stream,
             serial,

@@ -1,6 +1,7 @@
 //! Machines: a copy-on-write disk over the image, user networking that reaches
 //! nothing but this host's loopback, and an end that is a power cut.
 
+use std::io::{Cursor, Read};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,6 +14,7 @@ use crate::put;
 use crate::serial::Serial;
 use crate::server::Server;
 use crate::shell::Shell;
+use crate::tpm::Tpm;
 
 /// An image as `just image` makes it.
 #[derive(Debug, Clone)]
@@ -24,10 +26,15 @@ impl Image {
     /// From the variable that the recipes set.
     pub fn from_env() -> anyhow::Result<Self> {
         let directory = std::env::var_os("MACHINED_IMAGE").context(
-            "MACHINED_IMAGE must name an image's folder: run the stories by `just stories`",
+            "MACHINED_IMAGE must name an image's folder: run booted tests with `just e2e SUITE`",
         )?;
+        Self::open(Path::new(&directory))
+    }
+
+    /// Checks that `directory` contains an image.
+    pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
         let image = Self {
-            directory: directory.into(),
+            directory: directory.to_owned(),
         };
         for name in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
             ensure!(
@@ -177,6 +184,11 @@ impl Lan {
 }
 
 impl Spec {
+    /// The path of one of the machine's files in the test's folder.
+    pub(crate) fn file(&self, shop: &Workshop, extension: &str) -> PathBuf {
+        shop.path().join(format!("{}.{extension}", self.name))
+    }
+
     /// The hardware address of the second card.
     pub fn mac(&self) -> String {
         let sum = self
@@ -204,11 +216,20 @@ impl Spec {
     }
 }
 
+/// The saved state from which [`Machine::launch`] resumes a machine.
+pub(crate) struct Resume {
+    /// QEMU's migration URI for the saved memory and device state.
+    pub(crate) memory_uri: String,
+    /// The console output before the snapshot, so that tests can still wait for those lines.
+    pub(crate) console: Vec<u8>,
+}
+
 /// A machine that runs.
 pub struct Machine {
     child: Child,
     serial: Serial,
     shell: Option<Shell>,
+    _tpm: Option<Tpm>,
     /// The machine API, on this host's loopback.
     pub api: String,
     /// The Kubernetes API, on this host's loopback.
@@ -219,7 +240,17 @@ impl Machine {
     /// Boots a machine in a story's folder; its disk is made if it is not there
     /// yet, so the same spec again is the same machine after a power cut.
     pub fn boot(image: &Image, shop: &Workshop, spec: &Spec) -> anyhow::Result<Self> {
-        let disk = shop.path().join(format!("{}.qcow2", spec.name));
+        Self::launch(image, shop, spec, None)
+    }
+
+    /// Starts QEMU. With `resume`, QEMU loads a snapshot instead of booting, and stays paused.
+    pub(crate) fn launch(
+        image: &Image,
+        shop: &Workshop,
+        spec: &Spec,
+        resume: Option<Resume>,
+    ) -> anyhow::Result<Self> {
+        let disk = spec.file(shop, "qcow2");
         if !disk.exists() {
             image.disk(&disk)?;
         }
@@ -314,6 +345,18 @@ impl Machine {
             );
             command.args(["-netdev", &lan, "-device", &card]);
         }
+        let with_tpm = spec.server.as_ref().filter(|server| !server.without_tpm);
+        let tpm = with_tpm.map(|_| Tpm::start(&spec.file(shop, "tpm")));
+        let tpm = tpm.transpose()?;
+        command.args(tpm.iter().flat_map(Tpm::arguments));
+        let monitor = spec.file(shop, "monitor");
+        command.args([
+            "-qmp",
+            &format!("unix:{},server=on,wait=off", monitor.display()),
+        ]);
+        if let Some(resume) = &resume {
+            command.args(["-incoming", &resume.memory_uri]);
+        }
         if spec.hypervisor {
             command.args(crate::hypervisor::arguments(shop, spec));
         }
@@ -323,7 +366,7 @@ impl Machine {
         let mut credentials = spec.credentials.clone();
         // A clock that is wrong on purpose stays so.
         credentials.extend(crate::emulation::clock().filter(|_| spec.clock.is_none()));
-        let socket = shop.path().join(format!("{}.shell", spec.name));
+        let socket = spec.file(shop, "shell");
         if spec.shell {
             credentials.push(crate::shell::credential());
             command.args(crate::shell::arguments(&socket));
@@ -345,18 +388,20 @@ impl Machine {
             .stderr(Stdio::inherit());
         let mut child = command.spawn().context("start qemu-system-x86_64")?;
         let out = child.stdout.take().context("no serial console")?;
-        let serial = Serial::follow(out, &shop.path().join(format!("{}.serial.log", spec.name)))?;
-        let shell = match spec.shell {
-            true => Some(Shell::connect(&socket)?),
-            false => None,
-        };
-        Ok(Self {
+        let resumed = resume.is_some();
+        let earlier = Cursor::new(resume.map(|resume| resume.console).unwrap_or_default());
+        let mut machine = Self {
             child,
-            serial,
-            shell,
+            serial: Serial::follow(earlier.chain(out), &spec.file(shop, "serial.log"))?,
+            shell: None,
+            _tpm: tpm,
             api: format!("127.0.0.1:{api}"),
             kube: format!("https://127.0.0.1:{kube}"),
-        })
+        };
+        if spec.shell {
+            machine.shell = Some(Shell::connect(&socket, resumed)?);
+        }
+        Ok(machine)
     }
 
     /// Waits for a line on the console.

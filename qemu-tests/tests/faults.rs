@@ -6,7 +6,8 @@ use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Deadline, Image, Machine, Spec, Workshop, machinectl, machinectl_fails, put, run,
+    Deadline, Image, Machine, Spec, Workshop, machinectl, machinectl_fails, put,
+    restore_unconfigured, run,
 };
 
 // Holds the machine API's port before the agent can; stopped by the story.
@@ -84,8 +85,7 @@ fn a_state_partition_that_cannot_be_mounted_is_said_and_tried_again() -> anyhow:
         shell: true,
         ..Spec::default()
     };
-    let mut machine = Machine::boot(&image, &shop, &spec)?;
-    machine.console("machined: maintenance", 180)?;
+    let (mut machine, _) = restore_unconfigured((&image, &shop), &spec)?;
     let ruin = "dd if=/dev/zero of=/dev/disk/by-partlabel/state bs=1M count=8 conv=fsync";
     machine.sh(ruin, 60)?;
     machine.cut_power();

@@ -1,7 +1,9 @@
 //! What a hypervisor may ask of a machine, and what not.
 
 use anyhow::{Context, ensure};
-use qemu_tests::{Hypervisor, Image, Spec, Workshop, booted, lone_control_plane};
+use qemu_tests::{
+    Hypervisor, Image, Spec, Workshop, booted, restore_unconfigured, reusable_control_plane,
+};
 use serde_json::json;
 
 #[test]
@@ -9,9 +11,9 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
     let (image, shop) = (Image::from_env()?, Workshop::new("hypervisor")?);
     let spec = Spec {
         hypervisor: true,
-        ..lone_control_plane(shop.path())?.1
+        ..reusable_control_plane(shop.path())?.1
     };
-    let (mut machine, _) = booted((&image, &shop), &spec, "machined: maintenance")?;
+    let (mut machine, _) = restore_unconfigured((&image, &shop), &spec)?;
     let mut hypervisor = Hypervisor::of(&shop, &spec)?;
     let none = json!({});
 

@@ -5,18 +5,18 @@ use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{
-    Image, Machine, Workshop, booted, kubectl, lone_control_plane, machinectl, machinectl_fails,
-    put, ready_kubeconfig, settled,
+    Image, Machine, Workshop, booted, kubectl, machinectl, machinectl_fails, put, ready_kubeconfig,
+    restore_unconfigured, reusable_control_plane, settled,
 };
 
 #[test]
 fn a_cluster_comes_and_stays_through_hard_times() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("agent-kills")?);
     let home = shop.path();
-    let (demo, spec) = lone_control_plane(home)?;
+    let (demo, spec) = reusable_control_plane(home)?;
     let config = demo.join("cp1.yaml").display().to_string();
     let at = (&image, &shop);
-    let (mut machine, node) = booted(at, &spec, "machined: maintenance")?;
+    let (mut machine, node) = restore_unconfigured(at, &spec)?;
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     // While it works on it, at moments that get further apart: each finds it at something else.

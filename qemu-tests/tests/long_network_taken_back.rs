@@ -1,7 +1,9 @@
 //! A config that takes a machine off its network, for good and not as a try: the one before it comes back by itself.
 
 use anyhow::ensure;
-use qemu_tests::{Deadline, Image, Workshop, booted, lone_control_plane, machinectl, put};
+use qemu_tests::{
+    Deadline, Image, Workshop, machinectl, put, restore_unconfigured, reusable_control_plane,
+};
 
 /// Its own address by QEMU's network, whose DHCP names no gateway; one answers all the same.
 const HERE: &str = "addresses: [10.0.2.15/24], routes: [{to: 0.0.0.0/0, via: 10.0.2.2}]";
@@ -13,8 +15,8 @@ const ELSEWHERE: &str = "addresses: [192.0.2.9/24], routes: [{to: 0.0.0.0/0, via
 fn a_network_where_nobody_answers_is_taken_back() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("network-taken-back")?);
     let home = shop.path();
-    let (demo, spec) = lone_control_plane(home)?;
-    let (mut machine, node) = booted((&image, &shop), &spec, "machined: maintenance")?;
+    let (demo, spec) = reusable_control_plane(home)?;
+    let (mut machine, node) = restore_unconfigured((&image, &shop), &spec)?;
     let config = demo.join("cp1.yaml").display().to_string();
     let plain = std::fs::read_to_string(&config)?;
     let at = |place: &str| {

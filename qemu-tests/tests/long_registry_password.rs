@@ -8,7 +8,8 @@ use anyhow::{Context, ensure};
 use machine_pki::leaf::Lifetime;
 use machine_pki::{Authority, AuthorityKind, LeafRequest, Usage};
 use qemu_tests::{
-    Deadline, Image, Registry, Workshop, apply, begun, kubectl, lone_control_plane, machinectl, put,
+    Deadline, Image, Registry, Workshop, apply, cached_files, kubectl, machinectl, put,
+    restore_ready_cluster, reusable_control_plane,
 };
 
 /// Where the machine finds the registry.
@@ -30,11 +31,7 @@ const SETTINGS: &str = "    auditPolicy: |
             exemptions: {namespaces: [kube-system]}
 ";
 
-#[test]
-fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
-    let (image, shop) = (Image::from_env()?, Workshop::new("registry-password")?);
-    let home = shop.path();
-    let mut registry = Registry::filled(home, &image)?;
+fn write_certificates(folder: &Path) -> anyhow::Result<()> {
     let authority = Authority::generate(AuthorityKind::Machine, SystemTime::now())?;
     let request = LeafRequest {
         common_name: "registry".to_owned(),
@@ -44,15 +41,26 @@ fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
         ips: ["10.0.2.100".parse()?].into(),
         lifetime: Lifetime::LEAF,
     };
-    let shown = authority.issue(&request, SystemTime::now())?;
-    registry.lock(home, &shown.certificate_pem, shown.key.expose())?;
+    let leaf = authority.issue(&request, SystemTime::now())?;
+    put(&folder.join("registry-ca.crt"), authority.certificate_pem())?;
+    put(&folder.join("registry.crt"), &leaf.certificate_pem)?;
+    put(&folder.join("registry.key"), leaf.key.expose())
+}
 
-    let (demo, mut spec) = lone_control_plane(home)?;
+#[test]
+fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
+    let (image, shop) = (Image::from_env()?, Workshop::new("registry-password")?);
+    let home = shop.path();
+    let mut registry = Registry::filled(home, &image)?;
+    cached_files(home, "registry CA and certificate", write_certificates)?;
+    let read = |name: &str| std::fs::read_to_string(home.join(name));
+    registry.lock(home, &read("registry.crt")?, &read("registry.key")?)?;
+
+    let (demo, mut spec) = reusable_control_plane(home)?;
     spec.registry = Some(registry.port);
     let path = demo.join("cp1.yaml");
     let text = std::fs::read_to_string(&path)?;
-    let certificate = authority
-        .certificate_pem()
+    let certificate = read("registry-ca.crt")?
         .trim()
         .replace('\n', "\n          ");
     let machine = format!(
@@ -74,7 +82,7 @@ fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
     let client = "registries: {company.example: {username: puller, password: example-password}}\n";
     put(&path, &(whole + client))?;
 
-    let (mut machine, node, kubeconfig) = begun((&image, &shop), &spec, &path)?;
+    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &shop), &spec, &path)?;
 
     let tools = registry.image("tools")?;
     let pod = |more: &str| {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
-    Deadline, Image, Machine, REGISTRY, Registry, Storage, Workshop, apply, begun, kubectl,
-    lone_control_plane, machinectl, put, ready_kubeconfig, settled,
+    Deadline, Image, Machine, REGISTRY, Registry, Storage, Workshop, apply, kubectl, machinectl,
+    put, ready_kubeconfig, restore_ready_cluster, reusable_control_plane, settled,
 };
 
 const VOLUMES: &str = "apiVersion: v1
@@ -48,7 +48,7 @@ fn a_machine_comes_back_to_volumes_from_outside() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("volumes")?);
     let home = shop.path();
     let (registry, storage) = (Registry::filled(home, &image)?, Storage::start(home)?);
-    let (demo, mut spec) = lone_control_plane(home)?;
+    let (demo, mut spec) = reusable_control_plane(home)?;
     spec.registry = Some(registry.port);
     spec.storage = Some(storage.space());
     let path = demo.join("cp1.yaml");
@@ -59,7 +59,7 @@ fn a_machine_comes_back_to_volumes_from_outside() -> anyhow::Result<()> {
     );
     put(&path, &text.replacen("machine:\n", &told, 1))?;
 
-    let (mut machine, node, kubeconfig) = begun((&image, &shop), &spec, &path)?;
+    let (mut machine, node, kubeconfig) = restore_ready_cluster((&image, &shop), &spec, &path)?;
     let tools = registry.image("tools")?;
     let pods = format!(
         "---\napiVersion: apps/v1\nkind: StatefulSet\nmetadata: {{name: writer}}\nspec:\n  selector: {{matchLabels: {{app: writer}}}}\n  \

@@ -1,0 +1,63 @@
+//! A client for QMP, the protocol of QEMU's monitor and of its guest agent.
+
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use serde_json::{Value, json};
+
+use crate::Deadline;
+
+/// A connection that sends JSON commands and reads one JSON message per line.
+pub(crate) struct Channel(BufReader<UnixStream>);
+
+impl Channel {
+    pub(crate) fn open(socket: &Path) -> anyhow::Result<Self> {
+        let stream = UnixStream::connect(socket);
+        let stream = stream.with_context(|| format!("connect to {}", socket.display()))?;
+        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        Ok(Self(BufReader::new(stream)))
+    }
+
+    /// Connects to a QEMU monitor and enters command mode.
+    pub(crate) fn monitor(socket: &Path) -> anyhow::Result<Self> {
+        let mut monitor = Self::open(socket)?;
+        monitor.ask("qmp_capabilities", &json!({}))?;
+        Ok(monitor)
+    }
+
+    pub(crate) fn send(&mut self, command: &str, arguments: &Value) -> anyhow::Result<()> {
+        let line = json!({"execute": command, "arguments": arguments});
+        Ok(writeln!(self.0.get_mut(), "{line}")?)
+    }
+
+    /// The next message of which this holds; greetings and events come in between.
+    pub(crate) fn next(
+        &mut self,
+        what: &str,
+        wanted: impl Fn(&Value) -> bool,
+    ) -> anyhow::Result<Value> {
+        let (deadline, mut line) = (Deadline::quiet(180, what), Vec::new());
+        loop {
+            match self.0.read_until(b'\n', &mut line) {
+                Ok(0) => bail!("the machine went away before {what}"),
+                Ok(_) => match serde_json::from_slice(&std::mem::take(&mut line))? {
+                    message if wanted(&message) => return Ok(message),
+                    _ => {}
+                },
+                Err(error) if error.kind() == ErrorKind::WouldBlock => drop(deadline.left()?),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    pub(crate) fn ask(&mut self, command: &str, arguments: &Value) -> anyhow::Result<Value> {
+        self.send(command, arguments)?;
+        let answers = |said: &Value| said.get("return").or(said.get("error")).is_some();
+        let mut answer = self.next(&format!("an answer to {command}"), answers)?;
+        ensure!(answer["error"].is_null(), "{}", answer["error"]["desc"]);
+        Ok(answer["return"].take())
+    }
+}

@@ -1,0 +1,264 @@
+//! Starts a machine from a saved QEMU state, for tests that are not about its first boot.
+//!
+//! The first test that needs a state boots a machine and saves it. The snapshot's key covers
+//! everything that went into the state, so a changed image or config boots a new machine.
+
+mod cache;
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context, bail, ensure};
+use serde_json::json;
+
+use self::cache::Cache;
+pub(crate) use self::cache::Key;
+use crate::qmp::Channel;
+use crate::vm::Resume;
+use crate::{Deadline, Image, Machine, Spec, Workshop};
+
+/// The code that decides which devices a machine has and what is done to it before it is saved.
+const HARNESS: [&str; 6] = [
+    include_str!("emulation.rs"),
+    include_str!("hypervisor.rs"),
+    include_str!("lone.rs"),
+    include_str!("shell.rs"),
+    include_str!("snapshot.rs"),
+    include_str!("vm.rs"),
+];
+
+const MEMORY: &str = "memory";
+const DISK: &str = "disk.qcow2";
+const CONSOLE: &str = "console.log";
+
+/// Copies cached files into `home`. `generate` writes them into an empty folder if they are not cached.
+///
+/// Keys and certificates differ each time they are generated. A config that contains them matches
+/// an earlier snapshot only if they come from here. `name` has to identify what `generate` does.
+pub fn cached_files(
+    home: &Path,
+    name: &str,
+    generate: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    files_by_key(home, Key::new(name), generate)
+}
+
+/// Like [`cached_files`], with a key that the caller has extended.
+pub(crate) fn files_by_key(
+    home: &Path,
+    key: Key,
+    generate: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let entry = Cache::files(home).get_or_create(key, generate)?;
+    let copied = Command::new("cp")
+        .arg("-aT")
+        .args([&entry.path(), home])
+        .status()?;
+    ensure!(copied.success(), "cannot copy {}", entry.path().display());
+    Ok(())
+}
+
+/// Returns a running machine in the state that `prepare` brings a newly booted machine to.
+///
+/// `state` has to cover all inputs of `prepare`. The machine is always restored, also right after
+/// the snapshot was made, so a test behaves the same with and without a cached snapshot.
+pub(crate) fn restore(
+    (image, shop): (&Image, &Workshop),
+    spec: &Spec,
+    state: Key,
+    prepare: impl FnOnce(&Machine) -> anyhow::Result<()>,
+) -> anyhow::Result<Machine> {
+    let key = with_host(with_image(with_spec(state, spec)?, image)?)?;
+    let entry = Cache::machines(shop.path()).get_or_create(key, |folder| {
+        eprintln!(
+            "no snapshot matches this image and config: booting {} to make one",
+            spec.name
+        );
+        let machine = Machine::boot(image, shop, spec)?;
+        prepare(&machine)?;
+        save(machine, shop, spec, folder)
+    })?;
+    let started = Instant::now();
+    match load(image, shop, spec, &entry.path()) {
+        Ok(machine) => {
+            let seconds = started.elapsed().as_secs_f64();
+            eprintln!("restored {} from a snapshot in {seconds:.1} s", spec.name);
+            Ok(machine)
+        }
+        Err(error) => {
+            entry.remove()?;
+            Err(error.context(
+                "cannot restore the snapshot; it was deleted, and the next run makes a new one",
+            ))
+        }
+    }
+}
+
+fn with_spec(key: Key, spec: &Spec) -> anyhow::Result<Key> {
+    // No `..`: whoever adds a field has to decide here whether snapshots support it.
+    let Spec {
+        name,
+        credentials,
+        append,
+        lan: None,
+        extra_disk: None,
+        cdrom: None,
+        data_disk: None,
+        clock: None,
+        registry,
+        storage,
+        server: None,
+        restarts,
+        shell: true,
+        hypervisor,
+    } = spec
+    else {
+        bail!(
+            "snapshots need a machine with a shell, one disk, one NIC, the host's clock and no firmware"
+        );
+    };
+    // The registry's port and the storage server's namespace change with every run, and the guest sees neither.
+    let switches = [
+        registry.is_some(),
+        storage.is_some(),
+        *restarts,
+        *hypervisor,
+    ];
+    let key = key.with(name).with(append).with(switches.map(u8::from));
+    let add = |key: Key, (name, content): &(String, Vec<u8>)| key.with(name).with(content);
+    Ok(credentials.iter().fold(key, add))
+}
+
+fn with_image(mut key: Key, image: &Image) -> anyhow::Result<Key> {
+    // The command line contains the dm-verity root hash, which identifies all of /usr.
+    for part in ["cmdline", "vmlinuz", "initrd"] {
+        key = key.with_file(&image.folder().join(part))?;
+    }
+    // The saved disk refers to this file by its path.
+    let disk = image.folder().join("disk.raw").canonicalize()?;
+    let modified = disk.metadata()?.modified()?;
+    Ok(key.with(format!("{disk:?} {modified:?}")))
+}
+
+fn with_host(key: Key) -> anyhow::Result<Key> {
+    let qemu = Command::new("qemu-system-x86_64").arg("--version").output();
+    let key = key.with(qemu.context("run qemu-system-x86_64")?.stdout);
+    let key = key.with(crate::emulation::accelerator().join(" "));
+    Ok(HARNESS.iter().fold(key, Key::with))
+}
+
+fn save(mut machine: Machine, shop: &Workshop, spec: &Spec, folder: &Path) -> anyhow::Result<()> {
+    // `load` sets the clock through the shell, so the shell has to be running.
+    machine.sh("true", 120)?;
+    let mut monitor = Channel::monitor(&spec.file(shop, "monitor"))?;
+    monitor.ask("stop", &json!({}))?;
+    // QEMU's default limit is 128 MiB/s.
+    let unlimited = json!({"max-bandwidth": 1_u64 << 40});
+    monitor.ask("migrate-set-parameters", &unlimited)?;
+    let uri = format!("exec:cat >{}", quoted(&folder.join(MEMORY)));
+    monitor.ask("migrate", &json!({ "uri": uri }))?;
+    wait_for_migration(&mut monitor, "the snapshot to be saved")?;
+    monitor.send("quit", &json!({}))?;
+    machine.ended(60)?;
+    for (extension, name) in [("qcow2", DISK), ("serial.log", CONSOLE)] {
+        let file = spec.file(shop, extension);
+        std::fs::copy(&file, folder.join(name))?;
+        std::fs::remove_file(&file)?;
+    }
+    Ok(())
+}
+
+fn load(image: &Image, shop: &Workshop, spec: &Spec, folder: &Path) -> anyhow::Result<Machine> {
+    std::fs::copy(folder.join(DISK), spec.file(shop, "qcow2"))?;
+    let resume = Resume {
+        memory_uri: format!("exec:cat {}", quoted(&folder.join(MEMORY))),
+        console: std::fs::read(folder.join(CONSOLE))?,
+    };
+    let mut machine = Machine::launch(image, shop, spec, Some(resume))?;
+    let mut monitor = Channel::monitor(&spec.file(shop, "monitor"))?;
+    wait_for_migration(&mut monitor, "the snapshot to be loaded")?;
+    monitor.ask("cont", &json!({}))?;
+    // The guest's clock stopped when the snapshot was saved. Certificates issued since then would not be valid yet.
+    let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs_f64();
+    machine.sh(&format!("date -u -s @{now:.3}"), 60)?;
+    Ok(machine)
+}
+
+fn wait_for_migration(monitor: &mut Channel, subject: &str) -> anyhow::Result<()> {
+    let deadline = Deadline::new(180, subject);
+    loop {
+        let migration = monitor.ask("query-migrate", &json!({}))?;
+        match migration["status"].as_str() {
+            Some("completed") => return Ok(()),
+            Some("failed" | "cancelled") => bail!("waiting for {subject}: {migration}"),
+            _ => drop(deadline.left()?),
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Quotes a path for the shell that runs QEMU's `exec:` commands.
+fn quoted(path: &Path) -> String {
+    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Server, put};
+
+    fn spec() -> Spec {
+        Spec {
+            name: "cp1".to_owned(),
+            shell: true,
+            registry: Some(5001),
+            credentials: vec![("anchor".to_owned(), b"one".to_vec())],
+            ..Spec::default()
+        }
+    }
+
+    #[test]
+    fn the_key_covers_what_the_guest_sees_and_not_host_ports() {
+        let key = |change: fn(&mut Spec)| {
+            let mut spec = spec();
+            change(&mut spec);
+            with_spec(Key::new("test"), &spec).unwrap().finish()
+        };
+        let original = key(|_| {});
+        assert_eq!(key(|spec| spec.registry = Some(5002)), original);
+        assert_ne!(key(|spec| spec.registry = None), original);
+        assert_ne!(key(|spec| spec.hypervisor = true), original);
+        assert_ne!(key(|spec| spec.append.push_str("debug")), original);
+        assert_ne!(key(|spec| spec.credentials[0].1.push(0)), original);
+    }
+
+    #[test]
+    fn the_key_changes_with_every_part_of_the_image() {
+        let folder = tempfile::tempdir().unwrap();
+        let parts =
+            ["cmdline", "vmlinuz", "initrd", "disk.raw"].map(|name| folder.path().join(name));
+        for part in &parts {
+            put(part, "old").unwrap();
+            let file = std::fs::File::open(part).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        let image = Image::open(folder.path()).unwrap();
+        let key = || with_image(Key::new("test"), &image).unwrap().finish();
+        for part in &parts {
+            let before = key();
+            assert_eq!(key(), before);
+            put(part, "new").unwrap();
+            assert_ne!(key(), before, "{}", part.display());
+        }
+    }
+
+    #[test]
+    fn a_machine_with_firmware_is_refused() {
+        let spec = Spec {
+            server: Some(Server::default()),
+            ..spec()
+        };
+        assert!(with_spec(Key::new("test"), &spec).is_err());
+    }
+}

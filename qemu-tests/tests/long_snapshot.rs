@@ -1,0 +1,65 @@
+//! A cluster that is restored from a snapshot is as usable as a newly bootstrapped one.
+
+use std::time::SystemTime;
+
+use anyhow::ensure;
+use qemu_tests::{
+    Image, Workshop, apply, kubectl, machinectl, restore_ready_cluster, reusable_control_plane,
+};
+
+const POD: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: lookup}
+spec:
+  restartPolicy: Never
+  containers:
+    - name: main
+      image: localhost/machined/embedded:1
+      imagePullPolicy: Never
+      command: [/usr/bin/getent, hosts, kubernetes.default.svc]
+      volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}]
+  volumes: [{name: usr, hostPath: {path: /usr}}]
+"#;
+
+/// The clock of a busy emulated machine lags the host's by some seconds.
+const MAX_CLOCK_ERROR_SECONDS: u64 = 60;
+
+#[test]
+fn a_restored_cluster_has_the_current_time_and_runs_new_pods() -> anyhow::Result<()> {
+    // The second restore comes from the same snapshot, and must not see the first one's pod.
+    for name in ["snapshot-first", "snapshot-second"] {
+        let (image, shop) = (Image::from_env()?, Workshop::new(name)?);
+        let home = shop.path();
+        let (demo, spec) = reusable_control_plane(home)?;
+        let (mut machine, node, kubeconfig) =
+            restore_ready_cluster((&image, &shop), &spec, &demo.join("cp1.yaml"))?;
+
+        let now = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
+        let (earliest, latest) = (now - MAX_CLOCK_ERROR_SECONDS, now + MAX_CLOCK_ERROR_SECONDS);
+        for clock in ["date +%s", "cat /sys/class/rtc/rtc0/since_epoch"] {
+            let check =
+                format!("t=$({clock}); echo $t; [ $t -gt {earliest} ] && [ $t -lt {latest} ]");
+            machine.sh(&check, 30)?;
+        }
+
+        let pods = kubectl(&kubeconfig, &["get", "pods", "-o", "name"], 60)?;
+        ensure!(pods.is_empty(), "an earlier test left {pods}");
+        apply(home, &kubeconfig, "pod.yaml", POD)?;
+        let succeeded = "--for=jsonpath={.status.phase}=Succeeded";
+        kubectl(
+            &kubeconfig,
+            &["wait", succeeded, "pod/lookup", "--timeout=-1s"],
+            400,
+        )?;
+        let log = kubectl(&kubeconfig, &["logs", "lookup"], 60)?;
+        ensure!(
+            log.starts_with("10.96.0.1 "),
+            "the DNS lookup returned {log:?}"
+        );
+        machinectl(home, &["health", "-n", &node], 60)?;
+        machine.cut_power();
+        shop.done();
+    }
+    Ok(())
+}
