@@ -35,7 +35,7 @@ pub use generate::{
 pub use import::{ImportCommand, KubeadmArgs, MachineRole, TalosArgs};
 pub use install::{InstallArgs, MediaArgs};
 pub use logs::{EventsArgs, LogsArgs};
-pub use power::{PowerArgs, RebootArgs};
+pub use power::{DrainArgs, PowerArgs, RebootArgs, ShutdownArgs};
 pub use reset::{ResetArgs, Wiped};
 pub use rollout::{Follow, RolloutCommand, StartRolloutArgs};
 pub use rotate::{EncryptionKeyArgs, RotateCommand};
@@ -247,7 +247,7 @@ pub enum Command {
     /// order given; the first that is not well again ends it.
     Reboot(RebootArgs),
     /// Shut machines down. Pods are asked to leave first.
-    Shutdown(PowerArgs),
+    Shutdown(ShutdownArgs),
     /// Bring machines to another version of this system. Each comes back by itself with the version that it had, if the new one
     /// does not do what that did.
     ///

@@ -5,6 +5,7 @@ mod bootstrap;
 mod completions;
 mod config;
 mod context;
+mod drain;
 mod etcd;
 mod events;
 mod generate;

@@ -240,6 +240,30 @@ fn a_machine_that_a_disruption_budget_holds_is_not_waited_for() {
     assert!(out.contains("not begun"), "{out}");
 }
 
+#[test]
+fn dry_runs_name_the_pods_that_lose_data_and_change_nothing() {
+    let desk = Desk::new(&[Mood::Well]);
+    release(desk.home.path());
+    for command in [&["reboot"][..], &["shutdown"], &["upgrade", "new release"]] {
+        let (exit, out, err) = desk.run(&[command, &["--dry-run"]].concat());
+        assert_eq!(exit, 0, "{out}{err}");
+        let warning = "w1: warning: pods that lose their emptyDir data: default/cache";
+        assert!((out + &err).contains(warning), "{command:?}: {err}");
+    }
+    assert_eq!(desk.done(), [""; 0]);
+}
+
+#[test]
+fn a_drain_timeout_that_overrides_budgets_prints_a_warning() {
+    let desk = Desk::new(&[Mood::Well]);
+    let warns = |flags: &[&str]| {
+        let (_, _, err) = desk.run(&[&["reboot", "--dry-run"], flags].concat());
+        err.contains("is a hard limit")
+    };
+    assert!(warns(&["--drain-timeout=90s"]));
+    assert!(!warns(&[]) && !warns(&["--drain-timeout=90s", "--budget-timeout=5m"]));
+}
+
 /// A release file of version 1.2.0, with seven bytes in it.
 fn release(home: &Path) {
     let (zeros, id) = ("00".repeat(32), "8484680c-9521-48c6-9c11-b0720656f69e");

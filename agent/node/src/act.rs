@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use machine_plan::action::Action;
+use machine_plan::drain::DrainLimits;
 use machine_plan::render::MANIFESTS;
 
 use super::{
@@ -13,9 +14,6 @@ use super::{
 };
 use crate::ledger::Entry;
 use crate::time::now_ms;
-
-/// How long pods have to leave a machine that stays up.
-const DRAIN: Duration = Duration::from_secs(60);
 
 impl Node {
     fn renews(&self) {
@@ -119,7 +117,13 @@ impl Node {
                 let (kube, at) = self.api_access(entry);
                 let tell = |message: String| tracing::info!("drain of {name}: {message}");
                 // Nobody asked for it: it never holds anything up.
-                drain::drain(kube.client(&at), name, DRAIN, &tell).await;
+                drain::drain(
+                    kube.client(&at),
+                    name,
+                    DrainLimits::BEFORE_KUBELET_RESTART,
+                    &tell,
+                )
+                .await;
                 Ok(())
             }
             // Decided before it was told to go down.

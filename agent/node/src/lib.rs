@@ -76,6 +76,7 @@ use machine_plan::observed::Probe;
 use crate::ledger::{Entry, Ledger};
 use crate::orders::Orders;
 pub use api_access::access;
+pub use drain::DrainPreview;
 pub use error::NodeError;
 
 /// Where this boot's notes are: what units were started with, what was applied.

@@ -292,8 +292,10 @@ pub enum Action {
         order: String,
         /// How many the last pass has found.
         left: Option<usize>,
-        /// What disruption budgets said then.
+        /// The refusals in that pass.
         held: Vec<String>,
+        /// The volumes that were still attached.
+        volumes: Vec<String>,
     },
     /// Take static pods away and wait for their end.
     StopPods {

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod desired;
 pub mod digest;
 pub mod disks;
+pub mod drain;
 pub mod etcd_health;
 pub mod facts;
 pub mod files;

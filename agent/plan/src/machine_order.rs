@@ -45,9 +45,17 @@ pub struct MachineOrder {
     pub drain_seconds: u32,
     /// How much longer disruption budgets are waited for. Zero: they hold nothing up.
     pub budget_seconds: u32,
-    /// Whether an API that cannot be asked, or refuses an eviction for any reason, counts as such a budget.
+    /// The longest grace period that the drain honours. Zero: the default.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub max_grace_seconds: u32,
+    /// Whether an unreachable API server keeps the machine up, as a refused eviction does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict_drain: bool,
+}
+
+/// Keeps a field with its default value out of a stored record.
+pub(crate) fn is_zero(seconds: &u32) -> bool {
+    *seconds == 0
 }
 
 impl MachineVerb {

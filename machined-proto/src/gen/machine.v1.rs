@@ -121,6 +121,9 @@ pub struct VersionResponse {
     /// The system's version, such as "1.2.0"; "0.0.0" of a build that was given none.
     #[prost(string, tag = "8")]
     pub system_version: ::prost::alloc::string::String,
+    /// Abilities that other agents have to check for, such as "extended-gates". More may come.
+    #[prost(string, repeated, tag = "9")]
+    pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplyConfigRequest {
@@ -788,15 +791,38 @@ pub struct UpgradeRequest {
     pub force: bool,
     #[prost(uint32, tag = "4")]
     pub budget_seconds: u32,
-    /// An API that cannot be asked, or refuses an eviction for any reason, holds the machine as a budget does. Else its pods are left out.
+    /// An unreachable API server keeps the machine up, as a refused eviction does. Otherwise the machine goes down after drain_seconds of failed requests.
     #[prost(bool, tag = "5")]
     pub strict_drain: bool,
+    #[prost(uint32, tag = "6")]
+    pub max_grace_seconds: u32,
+    /// Refuse unless `version` is the one that ran before the current one.
+    #[prost(bool, tag = "7")]
+    pub rollback: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeResponse {
     /// The order's id.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRollbackRequest {
+    /// As in UpgradeRequest: the other version does not check the config.
+    #[prost(bool, tag = "1")]
+    pub force: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRollbackResponse {
+    /// The version that ran before the current one. Empty if the inactive slot does not hold it.
+    #[prost(string, tag = "1")]
+    pub version: ::prost::alloc::string::String,
+    /// Why `version` is empty.
+    #[prost(string, tag = "2")]
+    pub unavailable: ::prost::alloc::string::String,
+    /// Why the machine cannot boot `version` now.
+    #[prost(string, repeated, tag = "3")]
+    pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetMinorsRequest {}
@@ -840,6 +866,8 @@ pub struct RaiseMinorRequest {
     pub drain_seconds: u32,
     #[prost(uint32, tag = "5")]
     pub budget_seconds: u32,
+    #[prost(uint32, tag = "6")]
+    pub max_grace_seconds: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseMinorResponse {
@@ -906,6 +934,8 @@ pub struct RolloutOptions {
     pub wait_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "9")]
     pub downgrade: bool,
+    #[prost(uint32, tag = "10")]
+    pub max_grace_seconds: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartRolloutResponse {
@@ -923,6 +953,9 @@ pub struct StartRolloutResponse {
     /// With it: that rollout was open already, and stays as it was ordered.
     #[prost(bool, tag = "5")]
     pub was_open: bool,
+    /// In the last answer of a dry run: what each gate finds now, for a person.
+    #[prost(string, repeated, tag = "6")]
+    pub gates: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRolloutRequest {}
@@ -1002,17 +1035,20 @@ pub struct RolloutMachine {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebootRequest {
-    /// Seconds that pods are given to leave before the machine goes down whether
-    /// they have left or not. 0: 60. At most 3600.
+    /// Seconds that pods are given to leave. If budget_seconds is 0, the machine then goes down whether they have left or
+    /// not. Otherwise each pod has this long or its grace period, whichever is longer, from its eviction. 0: 60. At most 3600.
     #[prost(uint32, tag = "1")]
     pub drain_seconds: u32,
     /// Ask no pod to leave: go down at once.
     #[prost(bool, tag = "2")]
     pub force: bool,
-    /// Seconds more that disruption budgets are waited for. Where one still holds a pod then, the machine stays up and
-    /// takes pods again. 0: it goes down whatever they say. At most 86400.
+    /// Seconds more that refused evictions are retried. If an eviction is still refused then, the machine stays up and
+    /// takes pods again. 0: the machine goes down after drain_seconds in any case. At most 86400.
     #[prost(uint32, tag = "3")]
     pub budget_seconds: u32,
+    /// The longest terminationGracePeriodSeconds that the drain honours. 0: 1800. At most 86400.
+    #[prost(uint32, tag = "4")]
+    pub max_grace_seconds: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebootResponse {
@@ -1029,6 +1065,8 @@ pub struct ShutdownRequest {
     pub force: bool,
     #[prost(uint32, tag = "3")]
     pub budget_seconds: u32,
+    #[prost(uint32, tag = "4")]
+    pub max_grace_seconds: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShutdownResponse {
@@ -1057,6 +1095,19 @@ pub struct ResetRequest {
     /// Remove signatures and partitions only: the data can be recovered from the disks.
     #[prost(bool, tag = "7")]
     pub quick: bool,
+    /// As for a reboot.
+    #[prost(uint32, tag = "8")]
+    pub max_grace_seconds: u32,
+    /// The `disks` of the dry run that the operator confirmed. The reset is refused if it would wipe any other whole disk.
+    /// Without this, the machine wipes the disks that it finds now, and returns a warning.
+    #[prost(message, optional, tag = "9")]
+    pub confirmed: ::core::option::Option<DiskList>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskList {
+    /// Opaque: pass them back unchanged.
+    #[prost(string, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetResponse {
@@ -1073,6 +1124,27 @@ pub struct ResetResponse {
     /// The name of the Node that goes with it; empty where none does.
     #[prost(string, tag = "5")]
     pub node: ::prost::alloc::string::String,
+    /// The whole disks that are wiped.
+    #[prost(message, optional, tag = "6")]
+    pub disks: ::core::option::Option<DiskList>,
+    /// For a person, a line each.
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreviewDrainRequest {
+    /// As for a reboot.
+    #[prost(uint32, tag = "1")]
+    pub max_grace_seconds: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreviewDrainResponse {
+    /// The pods that a drain would evict, as "namespace/name".
+    #[prost(string, repeated, tag = "1")]
+    pub pods: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a person, a line each: pods without a controller, with emptyDir data, or with a longer grace period.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelOrderRequest {
@@ -2677,6 +2749,31 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Upgrade"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports which version a rollback would boot and runs its preflight checks, without changing anything.
+        pub async fn check_rollback(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRollbackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRollbackResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/CheckRollback",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "CheckRollback"));
+            self.inner.unary(req, path, codec).await
+        }
         /// The minors of Kubernetes and etcd that this system has, and those that run.
         pub async fn get_minors(
             &mut self,
@@ -2817,6 +2914,31 @@ pub mod machine_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("machine.v1.MachineService", "CancelOrder"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the pods that a drain of this machine would evict now, and changes nothing.
+        pub async fn preview_drain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PreviewDrainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreviewDrainResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/machine.v1.MachineService/PreviewDrain",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("machine.v1.MachineService", "PreviewDrain"));
             self.inner.unary(req, path, codec).await
         }
         /// Deletes the Node of a machine that was reset: a worker may not delete its own. Control planes only.
@@ -3181,6 +3303,14 @@ pub mod machine_service_server {
             &self,
             request: tonic::Request<super::UpgradeRequest>,
         ) -> std::result::Result<tonic::Response<super::UpgradeResponse>, tonic::Status>;
+        /// Reports which version a rollback would boot and runs its preflight checks, without changing anything.
+        async fn check_rollback(
+            &self,
+            request: tonic::Request<super::CheckRollbackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRollbackResponse>,
+            tonic::Status,
+        >;
         /// The minors of Kubernetes and etcd that this system has, and those that run.
         async fn get_minors(
             &self,
@@ -3219,6 +3349,14 @@ pub mod machine_service_server {
             request: tonic::Request<super::CancelOrderRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CancelOrderResponse>,
+            tonic::Status,
+        >;
+        /// Lists the pods that a drain of this machine would evict now, and changes nothing.
+        async fn preview_drain(
+            &self,
+            request: tonic::Request<super::PreviewDrainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreviewDrainResponse>,
             tonic::Status,
         >;
         /// Deletes the Node of a machine that was reset: a worker may not delete its own. Control planes only.
@@ -4701,6 +4839,51 @@ pub mod machine_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/machine.v1.MachineService/CheckRollback" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckRollbackSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::CheckRollbackRequest>
+                    for CheckRollbackSvc<T> {
+                        type Response = super::CheckRollbackResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckRollbackRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::check_rollback(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckRollbackSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/machine.v1.MachineService/GetMinors" => {
                     #[allow(non_camel_case_types)]
                     struct GetMinorsSvc<T: MachineService>(pub Arc<T>);
@@ -4955,6 +5138,51 @@ pub mod machine_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelOrderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/machine.v1.MachineService/PreviewDrain" => {
+                    #[allow(non_camel_case_types)]
+                    struct PreviewDrainSvc<T: MachineService>(pub Arc<T>);
+                    impl<
+                        T: MachineService,
+                    > tonic::server::UnaryService<super::PreviewDrainRequest>
+                    for PreviewDrainSvc<T> {
+                        type Response = super::PreviewDrainResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PreviewDrainRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MachineService>::preview_drain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PreviewDrainSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,37 +1,104 @@
-//! `reboot` and `shutdown`.
+//! `reboot` and `shutdown`, and the drain options of every command that takes a machine down.
 
 use std::time::Duration;
 
 use clap::Args;
+use machine_plan::drain::DrainLimits;
 
-use crate::time::duration;
+use crate::time::{duration, patience};
 
-/// What `reboot` and `shutdown` share.
-#[derive(Debug, Clone, Copy, Args)]
-pub struct PowerArgs {
-    /// How long pods may take to leave; then the machine goes down regardless. Without it they have a minute, and where a
-    /// disruption budget holds one, ten more; if it holds it still, the machine stays up.
+const DEFAULT_DRAIN_SECONDS: u32 = 60;
+const DEFAULT_BUDGET_SECONDS: u32 = 600;
+
+/// How long a drain waits.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct DrainArgs {
+    /// The least time that each pod gets to stop. Without --budget-timeout or --max-grace-period this is a hard limit: the machine
+    /// then goes down regardless of PodDisruptionBudgets and grace periods. [default: 1m, not a hard limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub drain_timeout: Option<Duration>,
+    /// How much longer than --drain-timeout to retry evictions that a PodDisruptionBudget or a webhook refuses. After that the
+    /// operation is cancelled and the machine stays up. [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    pub budget_timeout: Option<Duration>,
+    /// The longest terminationGracePeriodSeconds to wait for, counted from each pod's eviction. [default: 30m]
+    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    pub max_grace_period: Option<Duration>,
+}
+
+impl DrainArgs {
+    /// The request's `drain_seconds`.
+    pub fn drain_seconds(&self) -> u32 {
+        self.drain_timeout.map_or(DEFAULT_DRAIN_SECONDS, seconds)
+    }
+
+    /// The request's `budget_seconds`. Zero makes the drain timeout a hard limit.
+    pub fn budget_seconds(&self) -> u32 {
+        match (
+            self.drain_timeout,
+            self.budget_timeout,
+            self.max_grace_period,
+        ) {
+            (_, Some(timeout), _) => seconds(timeout),
+            (Some(_), None, None) => 0,
+            _ => DEFAULT_BUDGET_SECONDS,
+        }
+    }
+
+    /// The request's `max_grace_seconds`. Zero selects the machine's default.
+    pub fn max_grace_seconds(&self) -> u32 {
+        self.max_grace_period.map_or(0, seconds)
+    }
+
+    /// Returns the user's `--timeout`, or else the longest drain plus `after_drain`.
+    pub fn timeout(&self, given: Option<Duration>, after_drain: Duration) -> Duration {
+        let limits = DrainLimits::from_seconds(
+            self.drain_seconds(),
+            self.budget_seconds(),
+            self.max_grace_seconds(),
+        );
+        given.unwrap_or(limits.longest() + after_drain)
+    }
+
+    /// The options as the user gave them, each with a leading space, for a suggested command.
+    pub fn as_flags(&self) -> String {
+        let flags = [
+            ("--drain-timeout", self.drain_timeout),
+            ("--budget-timeout", self.budget_timeout),
+            ("--max-grace-period", self.max_grace_period),
+        ];
+        let given = flags
+            .into_iter()
+            .filter_map(|(flag, value)| Some(format!(" {flag} {}s", seconds(value?))));
+        given.collect()
+    }
+}
+
+/// Whole seconds, and at least one, because zero has a special meaning in requests.
+fn seconds(time: Duration) -> u32 {
+    u32::try_from(time.as_secs()).unwrap_or(u32::MAX).max(1)
+}
+
+/// The options that `reboot`, `shutdown`, `upgrade` and `rollback` share.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct PowerArgs {
+    /// How long the drain waits.
+    #[command(flatten)]
+    pub drain: DrainArgs,
     /// Ask no pod to leave, and let etcd lose its quorum: go down at once, several machines together.
     #[arg(long)]
     pub force: bool,
 }
 
-impl PowerArgs {
-    /// Whole seconds, at least one: none would mean the machine's own choice.
-    pub fn drain_seconds(&self) -> u32 {
-        let given = self.drain_timeout.unwrap_or(Duration::from_secs(60));
-        u32::try_from(given.as_secs()).unwrap_or(u32::MAX).max(1)
-    }
-
-    /// Seconds more that disruption budgets are waited for; none where somebody has said how long all of it may take.
-    pub fn budget_seconds(&self) -> u32 {
-        match self.drain_timeout {
-            Some(_) => 0,
-            None => 600,
-        }
-    }
+/// `shutdown`.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct ShutdownArgs {
+    /// How it goes down.
+    #[command(flatten)]
+    pub power: PowerArgs,
+    /// List the pods that would be evicted, and change nothing.
+    #[arg(long, conflicts_with = "force")]
+    pub dry_run: bool,
 }
 
 /// `reboot`.
@@ -40,11 +107,67 @@ pub struct RebootArgs {
     /// How it goes down.
     #[command(flatten)]
     pub power: PowerArgs,
+    /// List the pods that would be evicted, and change nothing.
+    #[arg(long, conflicts_with = "force")]
+    pub dry_run: bool,
     /// Wait until it has booted and is well, and show progress on standard error. Several machines
     /// are always waited for: they go one after the other, in the order given.
     #[arg(long, conflicts_with = "force")]
     pub wait: bool,
-    /// How long to wait for each at most.
-    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
-    pub timeout: Duration,
+    /// How long to wait for each machine. [default: the longest possible drain plus 15m]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub timeout: Option<Duration>,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        drain: DrainArgs,
+    }
+
+    fn parsed(flags: &str) -> DrainArgs {
+        Command::parse_from(["reboot"].into_iter().chain(flags.split_whitespace())).drain
+    }
+
+    #[test]
+    fn only_a_drain_timeout_on_its_own_is_a_hard_limit() {
+        for (flags, request) in [
+            ("", (60, 600, 0)),
+            ("--drain-timeout 90s", (90, 0, 0)),
+            ("--drain-timeout 90s --budget-timeout 5m", (90, 300, 0)),
+            ("--drain-timeout 90s --max-grace-period 1h", (90, 600, 3600)),
+            ("--budget-timeout 1ms", (60, 1, 0)),
+        ] {
+            let args = parsed(flags);
+            for args in [args, parsed(&args.as_flags())] {
+                assert_eq!(
+                    (
+                        args.drain_seconds(),
+                        args.budget_seconds(),
+                        args.max_grace_seconds()
+                    ),
+                    request,
+                    "{flags}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_default_timeout_covers_the_longest_drain() {
+        let minute = Duration::from_secs(60);
+        let timeout = |flags, given| parsed(flags).timeout(given, minute).as_secs();
+        assert_eq!(timeout("", None), 60 + 600 + 1830 + 120 + 60);
+        assert_eq!(
+            timeout("--budget-timeout 2h", None),
+            60 + 7200 + 1830 + 120 + 60
+        );
+        assert_eq!(timeout("", Some(minute)), 60);
+    }
 }

@@ -40,15 +40,15 @@ pub struct ResetArgs {
     /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
-    /// How long pods may take to leave, as for reboot.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub drain_timeout: Option<Duration>,
+    /// How long the drain waits.
+    #[command(flatten)]
+    pub drain: super::DrainArgs,
     /// Neither drain nor leave etcd: for a cluster that is gone, and for its last member.
     #[arg(long)]
     pub force: bool,
-    /// How long to wait for each machine to go down.
-    #[arg(long, value_name = "DURATION", default_value = "20m", value_parser = duration)]
-    pub timeout: Duration,
+    /// How long to wait for each machine to go down. [default: the longest possible drain plus 20m]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub timeout: Option<Duration>,
     /// How to print.
     #[command(flatten)]
     pub output: super::Output,

@@ -86,12 +86,15 @@ pub struct StartRolloutArgs {
     /// When machines may begin, such as 'Mon-Fri 22:00-06:00 +01:00'; in UTC without an offset. May be repeated.
     #[arg(long, value_name = "HOURS")]
     pub hours: Vec<Hours>,
-    /// How long pods may take to leave; then the machine goes down, unless a disruption budget holds one.
+    /// The least time that each pod gets to stop after its eviction.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = patience)]
     pub drain_timeout: Duration,
     /// How much longer a disruption budget may hold a pod; then the machine stays up, and the rollout stops.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = patience)]
     pub budget_timeout: Duration,
+    /// The longest terminationGracePeriodSeconds to wait for, counted from each pod's eviction. [default: 30m]
+    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    pub max_grace_period: Option<Duration>,
     /// How long a machine may be silent or not well after its restart; then the rollout stops.
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = patience)]
     pub machine_timeout: Duration,

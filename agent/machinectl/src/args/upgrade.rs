@@ -23,9 +23,9 @@ pub struct UpgradeArgs {
     /// How machines go down.
     #[command(flatten)]
     pub power: PowerArgs,
-    /// How long each machine may take, from its restart until it has proved itself.
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
-    pub timeout: Duration,
+    /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub timeout: Option<Duration>,
 }
 
 /// `rollback`.
@@ -34,7 +34,7 @@ pub struct RollbackArgs {
     /// How machines go down.
     #[command(flatten)]
     pub power: PowerArgs,
-    /// How long each machine may take, from its restart until it has proved itself.
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
-    pub timeout: Duration,
+    /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub timeout: Option<Duration>,
 }

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use machined_proto::v1::{CancelOrderRequest, RebootRequest, ShutdownRequest};
 
-use crate::args::{Common, PowerArgs, RebootArgs};
+use super::drain;
+use crate::args::{Common, PowerArgs, RebootArgs, ShutdownArgs};
 use crate::command;
 use crate::failure::Failure;
 use crate::files;
@@ -16,12 +17,20 @@ use crate::target::Target;
 use crate::time;
 use crate::wait::{self, Progress};
 
+/// The default time for a machine to reboot and become healthy, after its drain.
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
 const HEADER: [&str; 3] = ["NODE", "RESULT", "DETAIL"];
 
 /// Reboots the named machines: several of them one after the other, each well again before the next.
 pub(super) async fn reboot(common: &Common, args: RebootArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.named_targets("reboot")?;
+    drain::warn_about_hard_limit(args.power.drain, args.power.force);
+    if args.dry_run {
+        return drain::dry_run(session, targets, args.power.drain).await;
+    }
+    let timeout = args.power.drain.timeout(args.timeout, REBOOT_TIMEOUT);
     if args.power.force || (targets.len() == 1 && !args.wait) {
         let asked = fleet::ask(targets, |target| async move {
             ordered(session, &target, args.power).await.map(drop)
@@ -35,7 +44,7 @@ pub(super) async fn reboot(common: &Common, args: RebootArgs) -> Result<(), Fail
         async move {
             down.set(false);
             let before = ordered(session, &target, args.power).await?;
-            back(session, &target, (&before, down), args.timeout).await
+            back(session, &target, (&before, down), timeout).await
         }
     });
     conclude(session, args, done.await, down.get())
@@ -46,8 +55,9 @@ async fn ordered(session: &Session, target: &Target, args: PowerArgs) -> Result<
     let link = session.connect(target).await?;
     let boot = wait::boot(&link).await?;
     let request = RebootRequest {
-        drain_seconds: args.drain_seconds(),
-        budget_seconds: args.budget_seconds(),
+        drain_seconds: args.drain.drain_seconds(),
+        budget_seconds: args.drain.budget_seconds(),
+        max_grace_seconds: args.drain.max_grace_seconds(),
         force: args.force,
     };
     link.call("reboot", link.machine().reboot(request)).await?;
@@ -92,24 +102,28 @@ fn conclude(
     let again: Vec<_> = failed.map(|o| &o.target).chain(&done.left).collect();
     let next = (!again.is_empty()).then(|| {
         let nodes: Vec<_> = again.iter().map(|target| session.said(target)).collect();
-        let mut command = command!("machinectl reboot -n {}", nodes.join(","));
-        if args.power.drain_timeout.is_some() {
-            command.push_str(&format!(" --drain-timeout {}s", args.power.drain_seconds()));
-        }
+        let command =
+            command!("machinectl reboot -n {}", nodes.join(",")) + &args.power.drain.as_flags();
         format!("when it is well, go on: {command}")
     });
     done.conclude(next)
 }
 
 /// Shuts the named machines down.
-pub(super) async fn shutdown(common: &Common, args: PowerArgs) -> Result<(), Failure> {
-    let session = &Session::open(common)?;
-    let outcomes = fleet::ask(session.named_targets("shutdown")?, |target| async move {
+pub(super) async fn shutdown(common: &Common, args: ShutdownArgs) -> Result<(), Failure> {
+    let (session, power) = (&Session::open(common)?, args.power);
+    let targets = session.named_targets("shutdown")?;
+    drain::warn_about_hard_limit(power.drain, power.force);
+    if args.dry_run {
+        return drain::dry_run(session, targets, power.drain).await;
+    }
+    let outcomes = fleet::ask(targets, |target| async move {
         let link = session.connect(&target).await?;
         let request = ShutdownRequest {
-            drain_seconds: args.drain_seconds(),
-            budget_seconds: args.budget_seconds(),
-            force: args.force,
+            drain_seconds: power.drain.drain_seconds(),
+            budget_seconds: power.drain.budget_seconds(),
+            max_grace_seconds: power.drain.max_grace_seconds(),
+            force: power.force,
         };
         link.call("shutdown", link.machine().shutdown(request))
             .await

@@ -7,13 +7,17 @@ use machined_proto::v1::{
 };
 use serde_json::{Value, json};
 
-use crate::args::{Common, PowerArgs, ResetArgs, Wiped};
+use super::drain;
+use crate::args::{Common, ResetArgs, Wiped};
 use crate::failure::Failure;
 use crate::fleet::{self, Outcome};
 use crate::session::Session;
 use crate::target::Target;
 use crate::wait::{self, Progress};
 use crate::{command, name, output};
+
+/// The default time for a machine to leave etcd and go down, after its drain.
+const RESET_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20 * 60);
 
 /// Resets the named machines, one after the other.
 pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure> {
@@ -32,18 +36,22 @@ pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure>
         target,
     });
     fleet::conclude(judged.collect())?;
+    drain::warn_about_hard_limit(args.drain, args.force);
+    if !args.force {
+        drain::warn_about_pods(session, targets.clone(), request.max_grace_seconds).await;
+    }
     if args.dry_run {
         return Ok(());
     }
     if !args.yes {
         confirm(&targets)?;
     }
-    let (args, all) = (&args, &targets);
+    let (timeout, all) = (args.drain.timeout(args.timeout, RESET_TIMEOUT), &targets);
     let done = fleet::one_by_one(targets.clone(), |target| async move {
         let answer = unrefused(&target, ask(session, &target, request, false).await?)?;
         let mut progress = Progress::new(target.label());
         progress.tell("order", &answer.order);
-        wait::gone(session, &target, &answer.order, args.timeout, &mut progress).await?;
+        wait::gone(session, &target, &answer.order, timeout, &mut progress).await?;
         if !answer.node.is_empty() {
             progress.tell("node", &delete_node(session, all, &target, answer).await);
         }
@@ -64,14 +72,11 @@ fn request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
                 .next("--wipe state,etcd; for etcd's data alone: machinectl etcd leave"));
         }
     };
-    let power = PowerArgs {
-        drain_timeout: args.drain_timeout,
-        force: args.force,
-    };
     Ok(ResetRequest {
-        drain_seconds: power.drain_seconds(),
+        drain_seconds: args.drain.drain_seconds(),
         force: args.force,
-        budget_seconds: power.budget_seconds(),
+        budget_seconds: args.drain.budget_seconds(),
+        max_grace_seconds: args.drain.max_grace_seconds(),
         dry_run: true,
         scope: scope.into(),
         disks: args.disks.clone(),

@@ -32,6 +32,7 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
         RolloutCommand::Start(args) => {
             let rollout = start(&mut cluster, &args).await?;
             if args.dry_run {
+                warn_about_pods(&cluster.session, &rollout).await;
                 return files::print(&shown::planned(&rollout));
             }
             (rollout, args.follow, Format::Table)
@@ -88,6 +89,18 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
         ))),
         false => Ok(()),
     }
+}
+
+/// Prints the drain's warnings for the rollout's machines, as far as the context has their addresses.
+async fn warn_about_pods(session: &Session, rollout: &Rollout) {
+    let mut targets = crate::target::choose(&[], &session.context.nodes).unwrap_or_default();
+    targets.retain(|target| {
+        let mut machines = rollout.machines.iter();
+        machines.any(|machine| machine.name == target.label() && machine.state != "skipped")
+    });
+    let options = rollout.options.as_ref();
+    let max_grace_seconds = options.map_or(0, |options| options.max_grace_seconds);
+    super::drain::warn_about_pods(session, targets, max_grace_seconds).await;
 }
 
 /// The machines meant, of which any control plane will do.
@@ -223,6 +236,7 @@ fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
             pause_seconds: args.pause.map_or(0, seconds),
             drain_seconds: seconds(args.drain_timeout),
             budget_seconds: seconds(args.budget_timeout),
+            max_grace_seconds: args.max_grace_period.map_or(0, seconds),
             machine_timeout_seconds: seconds(args.machine_timeout),
             hours: args.hours.iter().map(ToString::to_string).collect(),
             wait_for: args.wait_for.iter().map(ToString::to_string).collect(),

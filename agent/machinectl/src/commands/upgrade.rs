@@ -12,6 +12,7 @@ use machined_proto::v1::{
     UpgradeWish, VersionRequest,
 };
 
+use super::drain;
 use crate::args::{Common, PowerArgs, RollbackArgs, UpgradeArgs};
 use crate::client::Link;
 use crate::command;
@@ -26,6 +27,9 @@ use crate::wait::{self, Goal, Progress};
 use file::Release;
 
 const POLL: Duration = Duration::from_secs(2);
+
+/// The default time for a machine to reboot and pass its health checks, after its drain.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// A machine that is asked about.
 struct Asked {
@@ -78,7 +82,12 @@ pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failur
         return Err(Failure::refused(message)
             .next("leave those machines out of -n, or do what is said there first"));
     }
+    drain::warn_about_hard_limit(args.power.drain, args.power.force);
     if args.dry_run {
+        if !args.power.force {
+            let targets = rest.iter().map(|one| one.target.clone()).collect();
+            drain::warn_about_pods(session, targets, args.power.drain.max_grace_seconds()).await;
+        }
         let rows = there
             .iter()
             .map(|one| (one, "runs it already"))
@@ -132,6 +141,7 @@ pub(super) async fn rollback(common: &Common, args: RollbackArgs) -> Result<(), 
     if asked.iter().any(|outcome| outcome.result.is_err()) {
         return fleet::conclude(asked);
     }
+    drain::warn_about_hard_limit(args.power.drain, args.power.force);
     let targets = in_order(asked);
     let done = fleet::one_by_one(targets, |target| async move {
         let other = ask(&session.connect(&target).await?).await?.system.other;
@@ -234,8 +244,9 @@ async fn prepare(session: &Session, target: &Target, release: &Release) -> Resul
 async fn start(
     session: &Session,
     target: &Target,
-    (version, power, timeout): (&str, PowerArgs, Duration),
+    (version, power, timeout): (&str, PowerArgs, Option<Duration>),
 ) -> Result<Duration, Failure> {
+    let timeout = power.drain.timeout(timeout, UPGRADE_TIMEOUT);
     let progress = &mut Progress::new(target.label());
     let link = session.connect(target).await?;
     let before = wait::boot(&link).await?;
@@ -244,8 +255,9 @@ async fn start(
         .await?;
     let request = UpgradeRequest {
         version: version.to_owned(),
-        drain_seconds: power.drain_seconds(),
-        budget_seconds: power.budget_seconds(),
+        drain_seconds: power.drain.drain_seconds(),
+        budget_seconds: power.drain.budget_seconds(),
+        max_grace_seconds: power.drain.max_grace_seconds(),
         force: power.force,
         strict_drain: false,
     };
@@ -344,10 +356,7 @@ fn conclude(
         .map(|target| session.said(target))
         .collect();
     let next = (!nodes.is_empty()).then(|| {
-        let mut again = format!("{again}{}", command!(" -n {}", nodes.join(",")));
-        if power.drain_timeout.is_some() {
-            again.push_str(&format!(" --drain-timeout {}s", power.drain_seconds()));
-        }
+        let again = again + &command!(" -n {}", nodes.join(",")) + &power.drain.as_flags();
         format!("when you know why, go on: {again}")
     });
     done.conclude(next)

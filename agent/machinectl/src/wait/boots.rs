@@ -178,5 +178,4 @@ async fn orders(link: &Link, heard: &mut u64, progress: &mut Progress) -> Option
 }
 
 /// For whom a machine stays that is to go down.
-const GOES_ON: &str =
-    "--drain-timeout 60s goes down whatever disruption budgets say; --force asks no pod to leave";
+const GOES_ON: &str = "--budget-timeout waits longer for refused evictions; --drain-timeout 60s on its own goes down regardless; --force evicts no pod";

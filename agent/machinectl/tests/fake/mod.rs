@@ -816,6 +816,12 @@ impl MachineService for Fake {
             ..Default::default()
         })
     }
+    async fn preview_drain(&self, _: Request<PreviewDrainRequest>) -> Answer<PreviewDrainResponse> {
+        answer(PreviewDrainResponse {
+            pods: vec!["default/cache".to_owned(), "default/web".to_owned()],
+            warnings: vec!["pods that lose their emptyDir data: default/cache".to_owned()],
+        })
+    }
     async fn cancel_order(
         &self,
         request: Request<CancelOrderRequest>,

@@ -101,6 +101,7 @@ const TABLE: &[(&str, Access)] = &[
     ("/machine.v1.MachineService/Reboot", OPERATOR),
     ("/machine.v1.MachineService/Shutdown", OPERATOR),
     ("/machine.v1.MachineService/CancelOrder", OPERATOR),
+    ("/machine.v1.MachineService/PreviewDrain", OPERATOR),
     ("/machine.v1.RolloutService/PauseRollout", OPERATOR),
     ("/machine.v1.RolloutService/AbortRollout", OPERATOR),
 ];

@@ -1,8 +1,11 @@
 //! What the API has done to the machine, other than through the ledger. Errors are one line that names operation and object.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use machine_config::{EncryptionKeys, MachineConfig};
+use machine_node::DrainPreview;
 use machine_node::backup::folder::Kept;
 use machine_node::etcd::Snapshot;
 use machine_node::kube::tokens::{TokenError, TokenSeen};
@@ -42,6 +45,8 @@ pub trait Power: Send + Sync {
     fn go_down(&self, order: String) -> BoxFuture<'_, Result<(), String>>;
     /// Forgets an order, and takes back what was done for it.
     fn call_off(&self, order: String, why: String) -> BoxFuture<'_, Result<(), String>>;
+    /// Describes what a drain would do to the node's pods.
+    fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, Result<DrainPreview, String>>;
     /// Which neighbours answer now.
     fn witnesses(&self) -> BoxFuture<'_, Witnesses>;
 }

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use machine_node::DrainPreview;
+use machine_plan::drain::DrainLimits;
 use machine_plan::machine_order::MachineVerb;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_server::MachineService;
@@ -441,7 +443,12 @@ impl MachineService for Machine {
 
     async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::RebootResponse> {
         let (peer, asked) = (peer_of(&request)?, request.get_ref());
-        let how = (asked.drain_seconds, asked.budget_seconds, asked.force);
+        let how = power::DrainOptions {
+            drain_seconds: asked.drain_seconds,
+            budget_seconds: asked.budget_seconds,
+            max_grace_seconds: asked.max_grace_seconds,
+            force: asked.force,
+        };
         let order = power::order(&peer, MachineVerb::Reboot, how)?;
         let order = self.give(Record::new(&peer, "Reboot"), order).await?;
         Ok(Response::new(v1::RebootResponse { order }))
@@ -452,7 +459,12 @@ impl MachineService for Machine {
         request: Request<v1::ShutdownRequest>,
     ) -> RpcResult<v1::ShutdownResponse> {
         let (peer, asked) = (peer_of(&request)?, request.get_ref());
-        let how = (asked.drain_seconds, asked.budget_seconds, asked.force);
+        let how = power::DrainOptions {
+            drain_seconds: asked.drain_seconds,
+            budget_seconds: asked.budget_seconds,
+            max_grace_seconds: asked.max_grace_seconds,
+            force: asked.force,
+        };
         let order = power::order(&peer, MachineVerb::Shutdown, how)?;
         let order = self.give(Record::new(&peer, "Shutdown"), order).await?;
         Ok(Response::new(v1::ShutdownResponse { order }))
@@ -463,6 +475,18 @@ impl MachineService for Machine {
         self.order_reset(&peer, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn preview_drain(
+        &self,
+        request: Request<v1::PreviewDrainRequest>,
+    ) -> RpcResult<v1::PreviewDrainResponse> {
+        let limits = DrainLimits::from_seconds(0, 0, request.get_ref().max_grace_seconds);
+        let preview = self.parts.control.preview_drain(limits.max_grace).await;
+        let DrainPreview { pods, warnings } = preview.map_err(|why| {
+            Status::failed_precondition(format!("cannot list the node's pods: {why}"))
+        })?;
+        Ok(Response::new(v1::PreviewDrainResponse { pods, warnings }))
     }
 
     async fn cancel_order(

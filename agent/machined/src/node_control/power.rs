@@ -1,9 +1,11 @@
 //! Down and up again.
 
+use std::time::Duration;
+
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::ledger::Witnesses;
-use machine_node::reachability;
+use machine_node::{DrainPreview, Node, reachability};
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
 
 use super::NodeControl;
@@ -35,6 +37,14 @@ impl Power for NodeControl {
                 .call_off(&order, &why)
                 .await
                 .map_err(|e| e.to_string())
+        }
+        .boxed()
+    }
+
+    fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, Result<DrainPreview, String>> {
+        async move {
+            let entry = self.ledger.current().ok_or("there is no config")?;
+            Node::preview_drain(&entry, max_grace).await
         }
         .boxed()
     }

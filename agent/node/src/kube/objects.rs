@@ -39,11 +39,8 @@ pub struct Metadata {
     pub uid: String,
     pub creation_timestamp: Option<String>,
     pub resource_version: Option<String>,
-    /// Set once it is being deleted.
-    pub deletion_timestamp: Option<String>,
     pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
-    pub owner_references: Vec<Owner>,
 }
 
 impl Metadata {
@@ -53,12 +50,6 @@ impl Metadata {
         at.parse::<jiff::Timestamp>()
             .map_or(0, jiff::Timestamp::as_second)
     }
-}
-
-/// What an object belongs to.
-#[derive(Debug, Clone, Deserialize)]
-pub struct Owner {
-    pub kind: String,
 }
 
 /// A machine of the cluster.
@@ -145,7 +136,6 @@ pub struct Pod {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct PodStatus {
-    pub phase: String,
     pub conditions: Vec<ObjectCondition>,
 }
 

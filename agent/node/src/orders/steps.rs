@@ -3,19 +3,23 @@
 use std::path::Path;
 use std::time::Duration;
 
+use machine_plan::drain::DrainLimits;
 use machine_plan::machine_order::{MachineOrder, MachineVerb};
-use machine_plan::observed::Retire;
+use machine_plan::observed::{Probe, Retire};
 use machine_plan::render::etcd_peer_url;
 
 use super::{ANSWER_FIRST, virtual_ip};
 use crate::api_access::access_going_down;
-use crate::drain::Draining;
+use crate::drain::{self, DrainPreview, Draining};
 use crate::kube::Kube;
 use crate::ledger::Entry;
 use crate::{LEAVING, Node, NodeError, facts, files, kubelet, logind, release, reset, retire};
 
 /// Between two looks at whether kubelet runs.
 const KUBELET_LOOKS: Duration = Duration::from_secs(1);
+
+/// How long a dry run waits for the API server.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
     fn tried(&self, object: &str, tried: Result<(), impl ToString>) {
@@ -40,18 +44,42 @@ impl Node {
 
     pub(crate) async fn evict_pods(&self, entry: &Entry, id: &str) -> Result<(), NodeError> {
         let config = &entry.bundle.config;
-        let mut drain = self.orders.step(id, |open| {
-            let limit = Duration::from_secs(open.order.drain_seconds.into());
-            let mut drain = open.drain.clone().unwrap_or_else(|| Draining::new(limit));
-            drain.strict = open.order.strict_drain;
-            drain
-        })?;
+        let (order, running) = self
+            .orders
+            .step(id, |open| (open.order.clone(), open.drain.clone()))?;
+        let mut drain = match running {
+            Some(drain) => drain,
+            None => {
+                let kubelet = self.systemd.unit(kubelet::UNIT).await;
+                let inactive = kubelet
+                    .seen()
+                    .is_some_and(|unit| unit.active_state == "inactive");
+                Draining::new(DrainLimits::of(
+                    &order,
+                    !inactive && kubelet != Probe::Absent,
+                ))
+            }
+        };
         if config.role().has_node() {
             let client = Kube::default().client(&access_going_down(entry).await);
             let tell = |message| (self.orders.tell)("drain", message);
             drain.pass(&client, config.hostname().as_str(), &tell).await;
         }
         self.orders.step(id, |open| open.drain = Some(drain))
+    }
+
+    /// Describes what a drain of this machine would do, without changing anything.
+    pub async fn preview_drain(entry: &Entry, max_grace: Duration) -> Result<DrainPreview, String> {
+        let config = &entry.bundle.config;
+        if !config.role().has_node() {
+            return Ok(DrainPreview::default());
+        }
+        let preview = async {
+            let client = Kube::default().client(&access_going_down(entry).await)?;
+            drain::preview(&client, config.hostname().as_str(), max_grace).await
+        };
+        let result = tokio::time::timeout(PREVIEW_TIMEOUT, preview).await;
+        result.unwrap_or_else(|_| Err("the API server did not answer".to_owned()))
     }
 
     pub(crate) async fn stop_pods(

@@ -225,6 +225,7 @@ impl Machines {
             version: rollout.version.to_string(),
             drain_seconds: rollout.options.drain_seconds,
             budget_seconds: rollout.options.budget_seconds,
+            max_grace_seconds: rollout.options.max_grace_seconds,
             force: false,
             strict_drain: true,
         };

@@ -54,18 +54,30 @@ pub struct ApiServer {
 impl ApiServer {
     /// Answers whatever is asked.
     pub async fn start(answer: impl Fn(&Asked) -> (u16, Value) + Send + Sync + 'static) -> Self {
-        Self::start_with(move |asked| {
-            let (code, value) = answer(asked);
-            let whole = Bytes::from(value.to_string());
-            (code, futures_util::stream::iter([whole]).boxed())
-        })
-        .await
+        Self::start_with(move |asked| json_answer(answer(asked))).await
+    }
+
+    /// Starts an admission webhook, which needs no client certificate. Returns the server and its `clientConfig`.
+    pub async fn webhook(
+        answer: impl Fn(&Asked) -> Value + Send + Sync + 'static,
+    ) -> (Self, Value) {
+        let server = Self::listen(move |asked| json_answer((200, answer(asked))), false).await;
+        let ca = data_encoding::BASE64.encode(server.authority.certificate_pem().as_bytes());
+        let config = serde_json::json!({"url": format!("https://127.0.0.1:{}/", server.port), "caBundle": ca});
+        (server, config)
     }
 
     /// The same, with bodies that come in parts.
     pub async fn start_with(answer: impl Fn(&Asked) -> Answer + Send + Sync + 'static) -> Self {
+        Self::listen(answer, true).await
+    }
+
+    async fn listen(
+        answer: impl Fn(&Asked) -> Answer + Send + Sync + 'static,
+        client_auth: bool,
+    ) -> Self {
         let authority = Authority::generate(AuthorityKind::Kubernetes, SystemTime::now()).unwrap();
-        let acceptor = acceptor(&authority);
+        let acceptor = acceptor(&authority, client_auth);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let shared = Arc::new(Shared {
@@ -175,12 +187,20 @@ impl Shared {
         let (code, parts) = (self.answer)(&asked);
         let parts = parts.map(|part| Ok(Frame::data(part))).boxed();
         let mut response = Response::new(StreamBody::new(parts));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, "application/json".parse().unwrap());
         *response.status_mut() = code.try_into().unwrap();
         response
     }
 }
 
-fn acceptor(authority: &Authority) -> TlsAcceptor {
+fn json_answer((code, value): (u16, Value)) -> Answer {
+    let whole = Bytes::from(value.to_string());
+    (code, futures_util::stream::iter([whole]).boxed())
+}
+
+fn acceptor(authority: &Authority, client_auth: bool) -> TlsAcceptor {
     let own = issued(authority, Usage::Server);
     let certificates = |pem: &str| -> Vec<_> {
         let all = CertificateDer::pem_slice_iter(pem.as_bytes());
@@ -190,10 +210,13 @@ fn acceptor(authority: &Authority) -> TlsAcceptor {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates(authority.certificate_pem()));
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let verifier =
+    let verifier = if client_auth {
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .build()
-            .unwrap();
+            .unwrap()
+    } else {
+        WebPkiClientVerifier::no_client_auth()
+    };
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

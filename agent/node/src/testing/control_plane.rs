@@ -219,6 +219,21 @@ impl ControlPlane {
         self.with_config(&path, arguments, input)
     }
 
+    /// The same kubectl as a command, for a test that has work to do while kubectl runs.
+    pub(crate) fn kubectl_command(&self) -> tokio::process::Command {
+        let version = *self.bundle.config.kubernetes_version();
+        let mut command = tokio::process::Command::new(kubernetes_program("kubectl"));
+        command
+            .args([
+                "--kubeconfig",
+                &self.path(&cluster_admin_kubeconfig(version)),
+            ])
+            .arg(format!("--server=https://{}:6443", self.address))
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+    }
+
     /// Stock kubectl, as this kubeconfig says.
     pub(crate) fn with_config(&self, path: &str, arguments: &[&str], input: &str) -> Output {
         // In place of the load balancer that every node has.

@@ -165,6 +165,7 @@ impl fmt::Display for Action {
             Self::EvictPods {
                 left: Some(left),
                 held,
+                volumes,
                 ..
             } => {
                 write!(
@@ -172,6 +173,9 @@ impl fmt::Display for Action {
                     "drain ({object}), {left} pod{} left",
                     if *left == 1 { "" } else { "s" }
                 )?;
+                if !volumes.is_empty() {
+                    write!(f, "; volumes still attached: {}", volumes.join(", "))?;
+                }
                 held.iter().try_for_each(|why| write!(f, "; {why}"))
             }
             Self::StopPods {

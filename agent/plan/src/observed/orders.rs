@@ -60,25 +60,30 @@ pub struct OpenOrder {
 impl OpenOrder {
     /// Whether pods have left, or their time is over.
     pub fn drained(&self) -> bool {
-        self.drain.as_ref().is_some_and(|drain| {
-            let mut limit = u64::from(self.order.drain_seconds);
-            if !drain.held.is_empty() {
-                limit += u64::from(self.order.budget_seconds);
-            }
-            drain.left.is_empty() || drain.lasted.as_secs() >= limit
-        })
+        self.drain.as_ref().is_some_and(Drain::is_over)
     }
 }
 
-/// What a pass of evictions has found.
+/// The state of a drain after its latest pass.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Drain {
-    /// Since the first one began.
+    /// The time since the drain started.
     pub lasted: Duration,
     /// Pods that have yet to leave.
     pub left: Vec<String>,
-    /// What disruption budgets say of those that they hold.
+    /// The refusals that keep the machine up.
     pub held: Vec<String>,
+    /// Volumes that have yet to detach.
+    pub volumes: Vec<String>,
+    /// The value of `lasted` at which the drain ends if nothing changes.
+    pub deadline: Duration,
+}
+
+impl Drain {
+    /// Whether there is nothing left to wait for, or the time is up.
+    pub fn is_over(&self) -> bool {
+        self.lasted >= self.deadline
+    }
 }
 
 /// How far a recovery's new data is.

@@ -1,5 +1,7 @@
 //! How far one machine is, by what it says.
 
+use std::time::Duration;
+
 use super::record::{Machine, Spent, State};
 use super::seen::{Answer, Report};
 use super::{Effect, Options};
@@ -257,14 +259,10 @@ fn ordered(
     };
     if let Some(order) = upgrade {
         let options = terms.options;
-        let limit = [
-            options.drain_seconds,
-            options.budget_seconds,
-            options.timeout_seconds,
-        ];
+        let limit = options.longest_drain() + Duration::from_secs(options.timeout_seconds.into());
         machine.spent.draining_ms += terms.passed_ms;
         machine.say(&report.busy().unwrap_or_default());
-        return match machine.spent.draining_ms > limit.map(millis).iter().sum() {
+        return match Duration::from_millis(machine.spent.draining_ms) > limit {
             true => Some(News::Failed(format!(
                 "it does not go down: {}",
                 machine.note

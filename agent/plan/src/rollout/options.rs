@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Gate, Hours};
 
+use crate::drain::DrainLimits;
+use crate::machine_order::is_zero;
+use std::time::Duration;
+
 const DAY: u32 = 86_400;
 
 /// Of gates, and of windows.
@@ -26,6 +30,9 @@ pub struct Options {
     pub drain_seconds: u32,
     /// How much longer disruption budgets may hold one.
     pub budget_seconds: u32,
+    /// The longest grace period that a drain honours. Zero: the default.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub max_grace_seconds: u32,
     /// How long a machine may be silent or not well.
     pub timeout_seconds: u32,
     /// When machines may begin. None: always.
@@ -44,6 +51,7 @@ impl Default for Options {
             pause_seconds: 0,
             drain_seconds: 60,
             budget_seconds: 600,
+            max_grace_seconds: 0,
             timeout_seconds: 1800,
             hours: Vec::new(),
             gates: Vec::new(),
@@ -53,6 +61,16 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The longest that one machine's drain can take with these options.
+    pub fn longest_drain(&self) -> Duration {
+        DrainLimits::from_seconds(
+            self.drain_seconds,
+            self.budget_seconds,
+            self.max_grace_seconds,
+        )
+        .longest()
+    }
+
     /// What is out of range.
     pub fn problems(&self) -> Vec<String> {
         let times = [
@@ -60,6 +78,12 @@ impl Options {
             ("--pause", self.pause_seconds, 0..=DAY, "1d at most"),
             ("--drain-timeout", self.drain_seconds, 1..=3600, "1s to 1h"),
             ("--budget-timeout", self.budget_seconds, 1..=DAY, "1s to 1d"),
+            (
+                "--max-grace-period",
+                self.max_grace_seconds,
+                0..=DAY,
+                "1s to 1d",
+            ),
             (
                 "--machine-timeout",
                 self.timeout_seconds,

@@ -12,7 +12,7 @@ use crate::files::RenderedFile;
 use crate::machine_order::MachineOrder;
 use crate::maintenance_lock::{MustStay, may_be_missed, purpose};
 use crate::membership::removal_refused;
-use crate::observed::{OpenOrder, Probe, Retire};
+use crate::observed::{Drain, OpenOrder, Probe, Retire};
 use crate::verdict::Verdict;
 
 /// How long a forced order is left to the call that gave it, whose answer has to leave first.
@@ -44,10 +44,11 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
 
 fn next(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     let (desired, order) = (look.desired, || open.order.id.clone());
-    let evict = |left, held| Action::EvictPods {
+    let evict = |last: Option<&Drain>| Action::EvictPods {
         order: order(),
-        left,
-        held,
+        left: last.map(|drain| drain.left.len()),
+        held: last.map(|drain| drain.held.clone()).unwrap_or_default(),
+        volumes: last.map(|drain| drain.volumes.clone()).unwrap_or_default(),
     };
     let Some(drain) = &open.drain else {
         let mut actions = guarded(look, open)?;
@@ -55,11 +56,11 @@ fn next(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
         if desired.control_planes.len() > 1 && desired.virtual_ip.is_some() {
             actions.push(Action::ReleaseVirtualIp { order: order() });
         }
-        actions.push(evict(None, Vec::new()));
+        actions.push(evict(None));
         return Ok(actions);
     };
     if !open.drained() {
-        return Ok(vec![evict(Some(drain.left.len()), drain.held.clone())]);
+        return Ok(vec![evict(Some(drain))]);
     }
     if open.order.budget_seconds > 0 && !drain.held.is_empty() {
         return Err(call_off(open, drain.held.join("; ")));

@@ -3,9 +3,10 @@
 
 use machine_plan::action::Action;
 use machine_plan::disks::{Disk, Holds, Part};
+use machine_plan::drain::{DrainLimits, Drainer, NodePod};
 use machine_plan::machine_order::{MachineOrder, MachineVerb};
 use machine_plan::membership::{Member, removal_refused};
-use machine_plan::observed::{Drain, OpenOrder, Retire};
+use machine_plan::observed::{OpenOrder, Retire};
 use machine_plan::release::Version;
 use machine_plan::renewal::{self, Step};
 use machine_plan::reset::Wipe;
@@ -159,11 +160,13 @@ impl World {
         match action {
             // One pod, which has left by the second pass.
             Action::EvictPods { left, .. } => {
-                let left = vec![String::new(); usize::from(left.is_none() && machine.slow)];
-                open.drain = Some(Drain {
-                    left,
-                    ..Drain::default()
-                });
+                let on_node = vec![NodePod::default(); usize::from(left.is_none() && machine.slow)];
+                let mut drainer = Drainer::new(DrainLimits::of(&open.order, true));
+                let now = std::time::Duration::ZERO;
+                for pod in drainer.listed(&on_node, now) {
+                    drainer.evicted(&pod, Ok(()), now);
+                }
+                open.drain = Some(drainer.finish_pass(Ok(()), now, now));
             }
             Action::StopPods { pods, .. } => {
                 machine.orders.retire = *pods;
@@ -249,7 +252,17 @@ impl World {
         let Some(done) = orders.renewing else {
             return;
         };
-        let due = done > 0 || matches!(renewal::due(&[disk(orders)], version(MEDIUM)), Ok(Some(_)));
+        let disks = [disk(orders)];
+        let due = |disk| {
+            renewal::due(
+                disk,
+                renewal::SlotHistory::default(),
+                version(MEDIUM),
+                false,
+            )
+        };
+        let due = done > 0
+            || renewal::installed(&disks).is_ok_and(|disk| disk.map(due) == Some(Ok(true)));
         orders.renewing = Some(done + 1);
         match renewal::STEPS.get(done).filter(|_| due) {
             Some(Step::Disable) => orders.disabled = true,

@@ -122,6 +122,7 @@ pub(crate) fn summary(rollout: &Rollout) -> Value {
             "pauseSeconds": options.pause_seconds,
             "drainSeconds": options.drain_seconds,
             "budgetSeconds": options.budget_seconds,
+            "maxGraceSeconds": options.max_grace_seconds,
             "machineTimeoutSeconds": options.machine_timeout_seconds,
             "hours": options.hours,
             "waitFor": options.wait_for,

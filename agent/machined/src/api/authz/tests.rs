@@ -53,6 +53,7 @@ fn every_method_has_the_role_stated_here() {
                 | "Reboot"
                 | "Shutdown"
                 | "CancelOrder"
+                | "PreviewDrain"
                 | "EtcdForfeitLeadership"
                 | "EtcdDefragment",
             ) => OPERATOR,

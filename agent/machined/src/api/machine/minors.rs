@@ -138,7 +138,12 @@ impl Machine {
         let mut reboot = power::order(
             peer,
             MachineVerb::Reboot,
-            (request.drain_seconds, request.budget_seconds, false),
+            power::DrainOptions {
+                drain_seconds: request.drain_seconds,
+                budget_seconds: request.budget_seconds,
+                max_grace_seconds: request.max_grace_seconds,
+                force: false,
+            },
         )?;
         reboot.strict_drain = true;
         let (ledger, system) = (

@@ -17,18 +17,34 @@ const FORCED: Duration = Duration::from_secs(2);
 /// Seconds that pods are given where the order names none, and at most.
 const DRAIN: (u32, u32) = (60, 3600);
 
-/// Seconds that disruption budgets are waited for at most.
-const BUDGETS: u32 = 86_400;
+/// The upper limit of `budget_seconds` and `max_grace_seconds`.
+const DAY: u32 = 86_400;
 
-/// An order, of a request's seconds for pods, its seconds for budgets, and whether it is forced.
+/// The fields that all requests to take a machine down have in common.
+#[derive(Clone, Copy)]
+pub(super) struct DrainOptions {
+    pub(super) drain_seconds: u32,
+    pub(super) budget_seconds: u32,
+    pub(super) max_grace_seconds: u32,
+    pub(super) force: bool,
+}
+
+/// Validates a request and returns its operation record.
 pub(super) fn order(
     peer: &Peer,
     verb: MachineVerb,
-    (drain, budget_seconds, force): (u32, u32, bool),
+    options: DrainOptions,
 ) -> Result<MachineOrder, Status> {
+    let DrainOptions {
+        drain_seconds: drain,
+        budget_seconds,
+        max_grace_seconds,
+        force,
+    } = options;
     for (field, seconds, most) in [
         ("drain", drain, DRAIN.1),
-        ("budget", budget_seconds, BUDGETS),
+        ("budget", budget_seconds, DAY),
+        ("max_grace", max_grace_seconds, DAY),
     ] {
         if seconds > most {
             let why = format!("{field}_seconds is {seconds}, more than {most}");
@@ -44,6 +60,7 @@ pub(super) fn order(
         force,
         drain_seconds: if drain == 0 { DRAIN.0 } else { drain },
         budget_seconds,
+        max_grace_seconds,
         strict_drain: false,
     })
 }

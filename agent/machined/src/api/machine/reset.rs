@@ -40,7 +40,12 @@ impl Machine {
         let storage = control.storage(config.clone()).await;
         let mut loss = loss(&storage, scope, &asked.disks);
         loss.wipe.quick = asked.quick;
-        let how = (asked.drain_seconds, asked.budget_seconds, asked.force);
+        let how = power::DrainOptions {
+            drain_seconds: asked.drain_seconds,
+            budget_seconds: asked.budget_seconds,
+            max_grace_seconds: asked.max_grace_seconds,
+            force: asked.force,
+        };
         let order = power::order(peer, MachineVerb::Reset(loss.wipe), how)?;
         let mut answer = v1::ResetResponse {
             lost: loss.lost,

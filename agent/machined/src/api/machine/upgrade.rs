@@ -237,7 +237,12 @@ impl Machine {
             return self.noted(record, Err(why)).await;
         }
         let works = self.parts.control.works().await;
-        let how = (request.drain_seconds, request.budget_seconds, request.force);
+        let how = power::DrainOptions {
+            drain_seconds: request.drain_seconds,
+            budget_seconds: request.budget_seconds,
+            max_grace_seconds: request.max_grace_seconds,
+            force: request.force,
+        };
         let mut order = power::order(peer, MachineVerb::Upgrade { version, works }, how)?;
         order.strict_drain = request.strict_drain;
         self.give(record, order).await

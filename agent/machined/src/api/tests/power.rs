@@ -110,3 +110,22 @@ async fn a_reset_is_ordered_only_with_a_scope_and_nothing_against_it() {
     let answer = client.reset(request).await.unwrap().into_inner();
     assert_eq!(served.orders.open().unwrap().id, answer.order);
 }
+
+#[tokio::test]
+async fn the_grace_limit_is_validated_previewed_and_recorded() {
+    let served = served().await;
+    let mut client = client(&served, "machined:operator").await;
+    let preview = client
+        .preview_drain(v1::PreviewDrainRequest::default())
+        .await;
+    assert_eq!(preview.unwrap().into_inner().warnings, ["cut to 1800 s"]);
+    let request = |max_grace_seconds| v1::RebootRequest {
+        max_grace_seconds,
+        ..Default::default()
+    };
+    let refused = client.reboot(request(86_401)).await.unwrap_err();
+    assert!(refused.message().contains("max_grace_seconds"), "{refused}");
+    assert!(!served.orders.in_progress());
+    client.reboot(request(7200)).await.unwrap();
+    assert_eq!(served.orders.open().unwrap().max_grace_seconds, 7200);
+}

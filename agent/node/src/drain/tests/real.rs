@@ -1,11 +1,14 @@
 //! See `just adapters`.
 
+mod like_kubectl;
+
 use std::sync::Mutex;
 use std::time::Duration;
 
 use serde_json::json;
 
-use super::super::{Draining, cordon, cordoned_here, drain, node_path, uncordon};
+use super::super::{DrainLimits, Draining, cordon, cordoned_here, drain, node_path, uncordon};
+use super::DEFAULT;
 use crate::kube::{Error, KubeClient, NODES, NodeObject, Patch, Pod};
 use crate::testing::control_plane::{ControlPlane, printed};
 
@@ -73,22 +76,27 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
 
     let told = Mutex::new(Vec::new());
     let tell = |message| told.lock().unwrap().push(message);
-    let mut once = Draining::new(Duration::from_secs(60));
+    let mut once = Draining::new(DEFAULT);
     once.pass(&Ok(client.clone()), "cp1", &|_| {}).await;
     let why = once.seen.held.concat();
     assert!(
         why.contains("default/held") && why.contains("disruption budget held"),
         "{why}"
     );
-    drain(Ok(client.clone()), "cp1", Duration::from_secs(10), &tell).await;
+    let limits = DrainLimits {
+        drain: Duration::from_secs(10),
+        ..DrainLimits::BEFORE_KUBELET_RESTART
+    };
+    drain(Ok(client.clone()), "cp1", limits, &tell).await;
     let said: Vec<String> = told.into_inner().unwrap();
-    for (line, pod) in [(1, "both"), (2, "held")] {
+    for (line, pod) in [(2, "both"), (3, "held")] {
         let refused = format!("cannot evict default/{pod}: ");
         assert!(said[line].starts_with(&refused), "{said:?}");
     }
-    assert_eq!(
-        said.last().unwrap(),
-        "its 10 s are over; still here: default/both, default/held"
+    let last = said.last().unwrap();
+    assert!(
+        last.ends_with("pods still on the node: default/both, default/held"),
+        "{last}"
     );
     let gone = client.get::<Pod>("/api/v1/namespaces/default/pods/free");
     let Err(Error::Refused { code: 404, .. }) = gone.await else {
@@ -98,7 +106,7 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
     let by_hand = json!({ "spec": { "unschedulable": true } });
     let patched = client.patch(&node_path("w1"), Patch::Merge, &by_hand).await;
     patched.unwrap();
-    cordon(&client, "w1").await.unwrap();
+    cordon(&client, "w1", DEFAULT.on_api_error).await.unwrap();
     let seen = async |name| {
         let node = client.get::<NodeObject>(&node_path(name)).await.unwrap();
         (

@@ -105,6 +105,7 @@ impl Machines {
         let request = v1::RaiseMinorRequest {
             drain_seconds: options.drain_seconds,
             budget_seconds: options.budget_seconds,
+            max_grace_seconds: options.max_grace_seconds,
             ..request(raise, v1::RaiseMode::Raise)
         };
         match self.raise_minor(machine, request).await {

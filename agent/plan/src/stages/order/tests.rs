@@ -1,4 +1,5 @@
 use super::*;
+use crate::drain::{DrainLimits, Drainer, NodePod};
 use crate::machine_order::MachineVerb;
 use crate::maintenance_lock::Purpose;
 use crate::observed::{Drain, Observed};
@@ -84,16 +85,28 @@ fn a_disruption_budget_holds_the_machine_too_where_it_is_asked_to() {
         (59, false, 600, "drain (o), 1 pod left"),
         (60, false, 600, "stop the API server (o)"),
         (60, true, 0, "stop the API server (o)"),
-        (659, true, 600, "drain (o), 1 pod left; db holds it"),
-        (660, true, 600, "call o off: db holds it"),
+        (
+            659,
+            true,
+            600,
+            "drain (o), 1 pod left; cannot evict /: db holds it",
+        ),
+        (660, true, 600, "call o off: cannot evict /: db holds it"),
     ] {
         let mut observed = ordered(MachineVerb::Shutdown);
         open(&mut observed).order.budget_seconds = budget_seconds;
-        open(&mut observed).drain = Some(Drain {
-            lasted: Duration::from_secs(seconds),
-            left: vec!["default/db-1".to_owned()],
-            held: vec!["db holds it".to_owned(); held.into()],
-        });
+        let mut drainer = Drainer::new(DrainLimits::of(&open(&mut observed).order, true));
+        let pod = NodePod::default();
+        drainer.listed(std::slice::from_ref(&pod), Duration::ZERO);
+        let eviction = if held {
+            Err("db holds it".to_owned())
+        } else {
+            Ok(())
+        };
+        drainer.evicted(&pod.id, eviction, Duration::ZERO);
+        let now = Duration::from_secs(seconds);
+        drainer.volumes_left(Vec::new(), now);
+        open(&mut observed).drain = Some(drainer.finish_pass(Ok(()), now, now));
         let said = said(&observed);
         assert!(said.ends_with(expected), "{seconds} s: {said}");
     }

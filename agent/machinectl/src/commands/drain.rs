@@ -1,0 +1,78 @@
+//! What the commands that drain a node tell the user beforehand.
+
+use machined_proto::v1::{PreviewDrainRequest, PreviewDrainResponse};
+
+use crate::args::DrainArgs;
+use crate::failure::Failure;
+use crate::files;
+use crate::fleet::{self, Outcome};
+use crate::session::Session;
+use crate::target::Target;
+
+/// Prints the pods that a drain of each machine would evict.
+pub(super) async fn dry_run(
+    session: &Session,
+    targets: Vec<Target>,
+    drain: DrainArgs,
+) -> Result<(), Failure> {
+    let previews = previews(session, targets, drain.max_grace_seconds()).await;
+    let mut text = String::new();
+    for Outcome { target, result } in &previews {
+        let Ok(preview) = result else { continue };
+        let name = target.label();
+        text += &format!("{name}: pods to evict: {}\n", preview.pods.len());
+        text.extend(preview.pods.iter().map(|pod| format!("  {pod}\n")));
+        text.extend(
+            preview
+                .warnings
+                .iter()
+                .map(|warning| format!("{name}: warning: {warning}\n")),
+        );
+    }
+    files::print(&text)?;
+    fleet::conclude(previews)
+}
+
+/// Prints the drain's warnings to standard error, as a part of another command's dry run.
+///
+/// A machine that cannot answer does not fail that command: its agent may be older, or its cluster may be down.
+pub(super) async fn warn_about_pods(
+    session: &Session,
+    targets: Vec<Target>,
+    max_grace_seconds: u32,
+) {
+    for Outcome { target, result } in previews(session, targets, max_grace_seconds).await {
+        let warnings = match result {
+            Ok(preview) => preview.warnings,
+            Err(failure) => vec![format!("the pods were not checked: {}", failure.message)],
+        };
+        for warning in warnings {
+            crate::tell!("{}: warning: {warning}", target.label());
+        }
+    }
+}
+
+/// Warns if the options let a machine go down against a PodDisruptionBudget.
+pub(super) fn warn_about_hard_limit(drain: DrainArgs, force: bool) {
+    if drain.budget_seconds() == 0 && !force {
+        crate::tell!(
+            "warning: --drain-timeout on its own is a hard limit: after {} s the machine goes down regardless of \
+             PodDisruptionBudgets and grace periods. Add --budget-timeout to respect them",
+            drain.drain_seconds()
+        );
+    }
+}
+
+async fn previews(
+    session: &Session,
+    targets: Vec<Target>,
+    max_grace_seconds: u32,
+) -> Vec<Outcome<PreviewDrainResponse>> {
+    fleet::ask(targets, |target| async move {
+        let link = session.connect(&target).await?;
+        let request = PreviewDrainRequest { max_grace_seconds };
+        link.call("drain preview", link.machine().preview_drain(request))
+            .await
+    })
+    .await
+}

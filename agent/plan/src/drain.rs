@@ -1,0 +1,264 @@
+//! The rules of a node drain: which pods are evicted, and how long the machine waits for them.
+//!
+//! [`Drainer`] is a state machine without I/O. The adapter in `machine-node` reports what the API
+//! server answered, and the `order` stage acts on the resulting [`Drain`].
+
+mod limits;
+mod pod;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+pub use limits::{DEFAULT_MAX_GRACE, DETACH_TIMEOUT, DrainLimits, OnApiError};
+pub use pod::{NodePod, PodId, warnings};
+
+use crate::observed::Drain;
+
+/// Pods that reach the node this long after the first listing are still evicted, because the
+/// scheduler may not have seen the cordon yet. Later pods bypass the scheduler, and would come back.
+const SCHEDULER_LAG: Duration = Duration::from_secs(10);
+
+/// The state of one drain. All times are counted from the start of the drain.
+#[derive(Debug, Clone)]
+pub struct Drainer {
+    limits: DrainLimits,
+    first_listed: Option<Duration>,
+    /// The pods that have to leave and still exist.
+    pods: Vec<(NodePod, Eviction)>,
+    /// When the last pod was gone or out of time.
+    detaching_since: Option<Duration>,
+    /// Attached volumes that no remaining pod uses.
+    volumes: Vec<String>,
+    /// When API requests started to fail, and the latest error.
+    api_error: Option<(Duration, String)>,
+    reported: BTreeSet<String>,
+    events: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum Eviction {
+    NotTried,
+    Refused(String),
+    Accepted { at: Duration },
+}
+
+impl Drainer {
+    /// Starts a drain.
+    pub fn new(limits: DrainLimits) -> Self {
+        Self {
+            limits,
+            first_listed: None,
+            pods: Vec::new(),
+            detaching_since: None,
+            volumes: Vec::new(),
+            api_error: None,
+            reported: BTreeSet::new(),
+            events: Vec::new(),
+        }
+    }
+
+    /// Records the pods that are on the node now, and returns the pods to evict.
+    pub fn listed(&mut self, on_node: &[NodePod], now: Duration) -> Vec<PodId> {
+        self.pods
+            .retain(|(known, _)| on_node.iter().any(|pod| pod.id == known.id));
+        let added: Vec<_> = on_node
+            .iter()
+            .filter(|pod| self.adds(pod, now))
+            .cloned()
+            .collect();
+        self.first_listed.get_or_insert(now);
+        if !added.is_empty() {
+            let names: Vec<_> = added.iter().map(|pod| pod.id.to_string()).collect();
+            self.report(format!("pods to evict: {}", abbreviated(&names)));
+            warnings(&added, self.limits.max_grace)
+                .into_iter()
+                .for_each(|warning| self.report(warning));
+            self.detaching_since = None;
+        }
+        self.pods
+            .extend(added.into_iter().map(|pod| (pod, Eviction::NotTried)));
+        for pod in on_node.iter().filter(|pod| pod.terminating) {
+            self.evicted(&pod.id, Ok(()), now);
+        }
+        // Pods that were not tried yet go first: slow refusals can use up a whole pass.
+        let in_state = |wanted: fn(&Eviction) -> bool| {
+            let pods = self.pods.iter().filter(move |(_, state)| wanted(state));
+            pods.map(|(pod, _)| pod.id.clone())
+        };
+        in_state(|state| *state == Eviction::NotTried)
+            .chain(in_state(|state| matches!(state, Eviction::Refused(_))))
+            .collect()
+    }
+
+    fn adds(&self, pod: &NodePod, now: Duration) -> bool {
+        let known = self.pods.iter().any(|(known, _)| known.id == pod.id);
+        let in_time = self
+            .first_listed
+            .is_none_or(|first| !pod.tolerates_cordon && now <= first + SCHEDULER_LAG);
+        pod.is_evicted() && in_time && !known
+    }
+
+    /// Records the result of an eviction request.
+    pub fn evicted(&mut self, id: &PodId, result: Result<(), String>, now: Duration) {
+        let pending = |(pod, state): &&mut (NodePod, Eviction)| {
+            pod.id == *id && !matches!(state, Eviction::Accepted { .. })
+        };
+        let Some((_, state)) = self.pods.iter_mut().find(pending) else {
+            return;
+        };
+        match result {
+            Ok(()) => *state = Eviction::Accepted { at: now },
+            Err(reason) => {
+                let refusal = format!("cannot evict {id}: {reason}");
+                *state = Eviction::Refused(refusal.clone());
+                self.report(refusal);
+            }
+        }
+    }
+
+    /// Whether the drain is done with the pods, so that only volumes are left to wait for.
+    pub fn pods_are_done(&self, now: Duration) -> bool {
+        self.pods.iter().all(|(pod, state)| match state {
+            Eviction::Accepted { at } => now >= *at + self.limits.stop_timeout(pod.grace),
+            Eviction::NotTried | Eviction::Refused(_) => false,
+        })
+    }
+
+    /// Records the volumes that are attached to the node although no pod on the node uses them.
+    pub fn volumes_left(&mut self, volumes: Vec<String>, now: Duration) {
+        self.detaching_since.get_or_insert(now);
+        if !volumes.is_empty() {
+            self.report(format!(
+                "waiting for volumes to detach: {}",
+                abbreviated(&volumes)
+            ));
+        }
+        self.volumes = volumes;
+    }
+
+    /// Ends a pass that started at `started`, and returns the state of the drain at `now`.
+    pub fn finish_pass(
+        &mut self,
+        result: Result<(), String>,
+        started: Duration,
+        now: Duration,
+    ) -> Drain {
+        self.api_error = result.err().map(|error| {
+            let since = self.api_error.as_ref().map_or(started, |(since, _)| *since);
+            (since, error)
+        });
+        let drain = self.state(now);
+        if let Some(event) = self.summary(&drain) {
+            self.report(event);
+        }
+        drain
+    }
+
+    fn state(&self, now: Duration) -> Drain {
+        let limits = &self.limits;
+        let mut held = Vec::new();
+        let mut waits = Vec::new();
+        for (pod, state) in &self.pods {
+            match state {
+                Eviction::Accepted { at } => waits.push(*at + limits.stop_timeout(pod.grace)),
+                Eviction::Refused(refusal) => held.push(refusal.clone()),
+                Eviction::NotTried => {
+                    held.push(format!(
+                        "cannot evict {}: the API server did not answer",
+                        pod.id
+                    ));
+                }
+            }
+        }
+        if !held.is_empty() {
+            // The operation is cancelled at this time, even if other pods are still stopping.
+            waits = vec![limits.drain + limits.budget];
+        } else if let Some((since, error)) = &self.api_error {
+            match limits.on_api_error {
+                OnApiError::Skip => {}
+                OnApiError::Retry => waits.push(*since + limits.drain),
+                OnApiError::Hold => {
+                    held.push(format!("cannot drain: {error}"));
+                    waits.push(*since + limits.drain + limits.budget);
+                }
+            }
+        }
+        if held.is_empty() {
+            match self.detaching_since {
+                Some(since) if !self.volumes.is_empty() => waits.push(since + DETACH_TIMEOUT),
+                // The pods' time ran out during this pass, and the volumes have not been checked.
+                None if self.api_error.is_none() && !self.pods.is_empty() => {
+                    waits.push(now + Duration::from_millis(1));
+                }
+                _ => {}
+            }
+        }
+        let deadline = waits.into_iter().max().unwrap_or_default();
+        Drain {
+            lasted: now,
+            left: self
+                .pods
+                .iter()
+                .map(|(pod, _)| pod.id.to_string())
+                .collect(),
+            held,
+            volumes: self.volumes.clone(),
+            deadline: limits
+                .hard_limit()
+                .map_or(deadline, |limit| deadline.min(limit)),
+        }
+    }
+
+    fn summary(&self, drain: &Drain) -> Option<String> {
+        let error = self.api_error.as_ref().map(|(_, error)| error);
+        if !drain.is_over() {
+            return error.map(|error| format!("API request failed, retrying: {error}"));
+        }
+        let seconds = drain.lasted.as_secs();
+        Some(match error {
+            _ if !drain.left.is_empty() => format!(
+                "timed out after {seconds} s; pods still on the node: {}",
+                abbreviated(&drain.left)
+            ),
+            Some(error) => format!("gave up after {seconds} s, because API requests fail: {error}"),
+            None if !drain.volumes.is_empty() => format!(
+                "timed out after {seconds} s; volumes still attached: {}",
+                abbreviated(&drain.volumes)
+            ),
+            None => "done: the pods have left".to_owned(),
+        })
+    }
+
+    /// Ends a drain that has nothing to do, and reports why.
+    pub fn skip(&mut self, reason: &str, now: Duration) -> Drain {
+        self.report(format!("skipped: {reason}"));
+        Drain {
+            lasted: now,
+            ..Drain::default()
+        }
+    }
+
+    /// Returns the events since the last call. No event is returned twice.
+    pub fn take_events(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.events)
+    }
+
+    fn report(&mut self, event: String) {
+        if self.reported.insert(event.clone()) {
+            self.events.push(event);
+        }
+    }
+}
+
+fn abbreviated(names: &[String]) -> String {
+    const SHOWN: usize = 5;
+    match names.split_at_checked(SHOWN) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,73 @@
+//! The facts about a pod that a drain needs.
+
+use std::fmt;
+use std::time::Duration;
+
+/// Identifies one pod. A StatefulSet's replacement has the same name, but another UID.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PodId {
+    /// The pod's namespace.
+    pub namespace: String,
+    /// The pod's name.
+    pub name: String,
+    /// The pod's `metadata.uid`.
+    pub uid: String,
+}
+
+impl fmt::Display for PodId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// A pod on the node that is being drained.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodePod {
+    /// The pod's identity.
+    pub id: PodId,
+    /// The kind of the pod's controller, such as `ReplicaSet`.
+    pub controller: Option<String>,
+    /// Whether this is the API server's copy of a static pod.
+    pub mirror: bool,
+    /// Whether the phase is `Succeeded` or `Failed`.
+    pub finished: bool,
+    /// Whether the pod has a deletion timestamp.
+    pub terminating: bool,
+    /// The time that the pod's containers have to stop.
+    pub grace: Duration,
+    /// Whether the scheduler may place the pod on a cordoned node.
+    pub tolerates_cordon: bool,
+    /// Whether the pod has an `emptyDir` volume.
+    pub empty_dir: bool,
+}
+
+impl NodePod {
+    /// Whether a drain evicts this pod. Static pods and DaemonSet pods belong to the node.
+    pub fn is_evicted(&self) -> bool {
+        !self.mirror && !self.finished && self.controller.as_deref() != Some("DaemonSet")
+    }
+}
+
+/// Names every pod that loses something in a drain. `kubectl drain` refuses the first two kinds without a flag.
+pub fn warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
+    const PODS_PER_LINE: usize = 10;
+    let lines = |problem: &str, applies: &dyn Fn(&NodePod) -> bool| {
+        let affected = pods.iter().filter(|pod| pod.is_evicted() && applies(pod));
+        let names: Vec<_> = affected.map(|pod| pod.id.to_string()).collect();
+        let line = |names: &[String]| format!("{problem}: {}", names.join(", "));
+        names.chunks(PODS_PER_LINE).map(line).collect::<Vec<_>>()
+    };
+    let cut = format!(
+        "pods whose grace period is cut to {} s",
+        max_grace.as_secs()
+    );
+    [
+        lines(
+            "pods without a controller, which are not recreated",
+            &|pod| pod.controller.is_none(),
+        ),
+        lines("pods that lose their emptyDir data", &|pod| pod.empty_dir),
+        lines(&cut, &|pod| pod.grace > max_grace),
+    ]
+    .concat()
+}

@@ -1,0 +1,328 @@
+use std::ops::Range;
+
+use super::*;
+use crate::machine_order::MachineOrder;
+
+const NEVER: u64 = u64::MAX / 4;
+
+fn seconds(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+fn limits(change: impl FnOnce(&mut MachineOrder)) -> DrainLimits {
+    let mut order = MachineOrder {
+        drain_seconds: 60,
+        budget_seconds: 600,
+        ..MachineOrder::default()
+    };
+    change(&mut order);
+    DrainLimits::of(&order, true)
+}
+
+fn pod(name: &str) -> NodePod {
+    NodePod {
+        id: PodId {
+            namespace: "db".to_owned(),
+            name: name.to_owned(),
+            uid: name.to_owned(),
+        },
+        controller: Some("StatefulSet".to_owned()),
+        grace: seconds(30),
+        ..NodePod::default()
+    }
+}
+
+/// A simulated node with one pod. All times are in seconds.
+#[derive(Debug, Clone, Default)]
+struct Scenario {
+    grace: u64,
+    /// Evictions are refused before this time.
+    allowed_at: u64,
+    /// How long the pod takes to disappear after its eviction.
+    stops_in: u64,
+    /// How long its volume stays attached afterwards.
+    detaches_in: u64,
+    api_down: Range<u64>,
+}
+
+#[derive(Debug, PartialEq)]
+enum End {
+    GoesDown(u64),
+    Cancelled(u64),
+}
+
+impl Scenario {
+    /// Runs one pass per second until the drain is over.
+    fn run(&self, limits: DrainLimits) -> (End, Vec<String>) {
+        let (mut drainer, mut evicted_at) = (Drainer::new(limits), None);
+        for second in 0..10_000 {
+            let result = self.pass(&mut drainer, &mut evicted_at, second);
+            let drain = drainer.finish_pass(result, seconds(second), seconds(second));
+            if drain.is_over() {
+                let cancelled = !drain.held.is_empty() && limits.hard_limit().is_none();
+                let end = if cancelled {
+                    End::Cancelled
+                } else {
+                    End::GoesDown
+                };
+                return (end(second), drainer.take_events());
+            }
+        }
+        panic!("the drain does not end: {self:?}");
+    }
+
+    fn pass(
+        &self,
+        drainer: &mut Drainer,
+        evicted_at: &mut Option<u64>,
+        second: u64,
+    ) -> Result<(), String> {
+        if self.api_down.contains(&second) {
+            return Err("connection refused".to_owned());
+        }
+        let (now, gone_at) = (
+            seconds(second),
+            evicted_at.map_or(NEVER, |at| at + self.stops_in),
+        );
+        let pod = NodePod {
+            grace: seconds(self.grace),
+            terminating: evicted_at.is_some(),
+            ..pod("pg-1")
+        };
+        let on_node = Vec::from_iter((second < gone_at).then_some(pod));
+        for id in drainer.listed(&on_node, now) {
+            let allowed = second >= self.allowed_at;
+            *evicted_at = allowed.then_some(second);
+            drainer.evicted(
+                &id,
+                allowed.then_some(()).ok_or_else(|| "budget".to_owned()),
+                now,
+            );
+        }
+        if drainer.pods_are_done(now) {
+            let attached = (gone_at..gone_at + self.detaches_in).contains(&second);
+            drainer.volumes_left(Vec::from_iter(attached.then(|| "vol".to_owned())), now);
+        }
+        Ok(())
+    }
+}
+
+fn scenario(grace: u64, allowed_at: u64, stops_in: u64) -> Scenario {
+    Scenario {
+        grace,
+        allowed_at,
+        stops_in,
+        ..Scenario::default()
+    }
+}
+
+#[test]
+fn each_pod_gets_its_grace_period_from_its_own_eviction() {
+    for (grace, allowed_at, stops_in, goes_down) in [
+        (30, 0, 5, 5),
+        (600, 0, 500, 500),
+        // A budget holds the pod beyond the drain timeout, and the pod then needs 45 s.
+        (600, 90, 45, 135),
+        (600, 659, 600, 1259),
+        // A pod that never disappears, as with a finalizer, gets at least the drain timeout.
+        (0, 0, NEVER, 60),
+        (0, 200, NEVER, 260),
+        (300, 0, NEVER, 330),
+        (604_800, 0, NEVER, 1830),
+    ] {
+        let scenario = scenario(grace, allowed_at, stops_in);
+        assert_eq!(
+            scenario.run(limits(|_| {})).0,
+            End::GoesDown(goes_down),
+            "{scenario:?}"
+        );
+    }
+}
+
+#[test]
+fn the_grace_limit_is_configurable_and_reported() {
+    let (end, events) =
+        scenario(7200, 0, NEVER).run(limits(|order| order.max_grace_seconds = 3600));
+    assert_eq!(end, End::GoesDown(3630));
+    assert_eq!(
+        events,
+        [
+            "pods to evict: db/pg-1",
+            "pods whose grace period is cut to 3600 s: db/pg-1",
+            "timed out after 3630 s; pods still on the node: db/pg-1"
+        ]
+    );
+}
+
+#[test]
+fn a_refused_eviction_cancels_the_operation_and_is_reported_once() {
+    let (end, events) = scenario(30, NEVER, 0).run(limits(|_| {}));
+    assert_eq!(end, End::Cancelled(660));
+    assert_eq!(events[1], "cannot evict db/pg-1: budget");
+    assert_eq!(events.len(), 3, "{events:?}");
+}
+
+#[test]
+fn a_drain_timeout_without_a_budget_timeout_is_a_hard_limit() {
+    let volume = Scenario {
+        detaches_in: NEVER,
+        ..scenario(30, 0, 5)
+    };
+    for scenario in [scenario(30, NEVER, 0), scenario(600, 0, 500), volume] {
+        let (end, _) = scenario.run(limits(|order| order.budget_seconds = 0));
+        assert_eq!(end, End::GoesDown(60), "{scenario:?}");
+    }
+}
+
+#[test]
+fn volumes_get_two_minutes_to_detach() {
+    for (detaches_in, goes_down, last_event) in [
+        (40, 45, "done: the pods have left"),
+        (
+            NEVER,
+            125,
+            "timed out after 125 s; volumes still attached: vol",
+        ),
+    ] {
+        let scenario = Scenario {
+            detaches_in,
+            ..scenario(30, 0, 5)
+        };
+        let (end, events) = scenario.run(limits(|_| {}));
+        assert_eq!(
+            (end, events.last().unwrap().as_str()),
+            (End::GoesDown(goes_down), last_event)
+        );
+    }
+}
+
+#[test]
+fn api_errors_are_retried_and_do_not_shorten_a_pods_time() {
+    use End::{Cancelled, GoesDown};
+    for (allowed_at, api_down, lenient, strict) in [
+        (0, 0..1, GoesDown(901), GoesDown(901)),
+        (0, 0..NEVER, GoesDown(60), Cancelled(660)),
+        // The pod is stopping when the API server fails.
+        (0, 10..NEVER, GoesDown(1030), Cancelled(1030)),
+        // A short outage, later than the budget timeout.
+        (0, 700..705, GoesDown(900), GoesDown(900)),
+        // The last answer was a refusal.
+        (NEVER, 10..NEVER, Cancelled(660), Cancelled(660)),
+    ] {
+        let scenario = Scenario {
+            api_down,
+            ..scenario(1000, allowed_at, 900)
+        };
+        assert_eq!(scenario.run(limits(|_| {})).0, lenient, "{scenario:?}");
+        assert_eq!(
+            scenario.run(limits(|order| order.strict_drain = true)).0,
+            strict,
+            "{scenario:?}"
+        );
+    }
+}
+
+#[test]
+fn a_machine_that_never_started_kubelet_does_not_wait_for_the_api() {
+    let scenario = Scenario {
+        api_down: 0..NEVER,
+        ..Scenario::default()
+    };
+    let order = MachineOrder {
+        drain_seconds: 60,
+        ..MachineOrder::default()
+    };
+    assert_eq!(
+        scenario.run(DrainLimits::of(&order, false)).0,
+        End::GoesDown(0)
+    );
+}
+
+#[test]
+fn the_worst_case_takes_as_long_as_stated() {
+    let worst = Scenario {
+        detaches_in: NEVER,
+        ..scenario(NEVER, 660, 1830)
+    };
+    let limits = limits(|_| {});
+    assert_eq!(
+        worst.run(limits).0,
+        End::GoesDown(limits.longest().as_secs())
+    );
+}
+
+#[test]
+fn a_pod_that_was_never_asked_holds_the_machine() {
+    let mut drainer = Drainer::new(limits(|_| {}));
+    let pods = [pod("refused"), pod("not-tried")];
+    drainer.listed(&pods, seconds(0));
+    drainer.evicted(
+        &pods[0].id,
+        Err("webhook timed out".to_owned()),
+        seconds(59),
+    );
+    let drain = drainer.finish_pass(Err("timed out".to_owned()), seconds(0), seconds(60));
+    assert_eq!((drain.held.len(), drain.deadline), (2, seconds(660)));
+    assert_eq!(
+        drainer.listed(&pods, seconds(61)),
+        [pods[1].id.clone(), pods[0].id.clone()]
+    );
+}
+
+#[test]
+fn pods_that_come_back_to_the_cordoned_node_are_not_evicted_again() {
+    let tolerating = |name| NodePod {
+        tolerates_cordon: true,
+        ..pod(name)
+    };
+    let mut drainer = Drainer::new(limits(|_| {}));
+    assert_eq!(
+        drainer
+            .listed(&[tolerating("operator-1")], seconds(0))
+            .len(),
+        1
+    );
+    assert_eq!(drainer.listed(&[tolerating("operator-2")], seconds(1)), []);
+    // The scheduler had not seen the cordon yet.
+    assert_eq!(drainer.listed(&[pod("raced")], seconds(2)).len(), 1);
+    // Its controller sets nodeName.
+    assert_eq!(drainer.listed(&[pod("pinned")], seconds(11)), []);
+    assert!(
+        drainer
+            .finish_pass(Ok(()), seconds(11), seconds(11))
+            .is_over()
+    );
+}
+
+#[test]
+fn pods_that_belong_to_the_node_stay() {
+    let changes: [fn(&mut NodePod); 3] = [
+        |pod| pod.mirror = true,
+        |pod| pod.finished = true,
+        |pod| pod.controller = Some("DaemonSet".to_owned()),
+    ];
+    for change in changes {
+        let mut pod = pod("p");
+        pod.empty_dir = true;
+        assert!(pod.is_evicted());
+        change(&mut pod);
+        assert!(!pod.is_evicted() && warnings(&[pod], DEFAULT_MAX_GRACE).is_empty());
+    }
+}
+
+#[test]
+fn warnings_name_every_affected_pod() {
+    let bare = |number| NodePod {
+        controller: None,
+        empty_dir: number == 0,
+        ..pod(&format!("p{number}"))
+    };
+    let lines = warnings(&(0..11).map(bare).collect::<Vec<_>>(), DEFAULT_MAX_GRACE);
+    assert_eq!(
+        lines[1..],
+        [
+            "pods without a controller, which are not recreated: db/p10",
+            "pods that lose their emptyDir data: db/p0"
+        ]
+    );
+}
