@@ -74,7 +74,12 @@ pub fn loopback(node_ip: IpAddr) -> SocketAddr {
 
 /// One question.
 pub async fn ask(address: SocketAddr) -> Probe<()> {
-    match tokio::time::timeout(ANSWER, get(&[address], "/health", LENGTH)).await {
+    http_check(address, "/health").await
+}
+
+/// Requests a plain HTTP health endpoint. `Absent` means that nothing listens on the port.
+pub(crate) async fn http_check(address: SocketAddr, path: &str) -> Probe<()> {
+    match tokio::time::timeout(ANSWER, get(&[address], path, LENGTH)).await {
         Ok(Ok(answer)) => understood(&answer),
         Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => Probe::Absent,
         Ok(Err(e)) => Probe::Unreadable(e.to_string()),

@@ -1,26 +1,26 @@
 //! A start that has to prove itself: another version of this system, or other arguments for its kernel. Started by systemd in a boot that
 //! the boot loader counts, before the agent. What came of the last one stays on record, where the agent finds it.
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+mod health;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use machine_plan::judge::{Evidence, Terms, Verdict};
+use machine_plan::judge::{Terms, Verdict};
 use machine_plan::release::Version;
 use machine_plan::starts::{self, Proof, Start};
-use machine_plan::trial::Works;
+use machine_plan::trial::{HealthCheck, TrialStep, Works};
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpStream;
 
+pub use self::health::sample;
 use super::boot_loader::{self, esp::Esp};
 use super::firmware::variable;
 use super::release;
 use super::systemd::Systemd;
-use super::{files, hardware_watchdog, note, reachability};
+use super::{files, hardware_watchdog, note};
 use crate::conditions::{Condition, Kind};
-use crate::ledger::{Ledger, Witnesses};
+use crate::ledger::Ledger;
 use crate::time::now_ms;
 use crate::{boot, durable};
 
@@ -31,21 +31,6 @@ const RECORD: &str = "/var/lib/machined/trial";
 const COUNTED: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 const LOOK: Duration = Duration::from_secs(10);
-
-const AGENT: &str = "machined.service";
-
-/// What has to run as it did before.
-const UNITS: [&str; 4] = [
-    "containerd.service",
-    "etcd.service",
-    "kubelet.service",
-    AGENT,
-];
-
-/// What has to listen as it did before.
-const SERVERS: [(&str, u16); 2] = [("etcd", 2379), ("kube-apiserver", 6443)];
-
-const CONNECTS: Duration = Duration::from_secs(2);
 
 /// How a trial ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,31 +236,6 @@ pub fn goes_on() -> bool {
     Path::new(hardware_watchdog::TRIAL).exists()
 }
 
-/// What this machine does now, of all that a trial asks for.
-pub async fn works(heard: Witnesses) -> Works {
-    let systemd = Systemd::default();
-    let seen = systemd.units(&UNITS).await;
-    let runs = |(name, unit): (&&str, _)| {
-        let unit: &machine_plan::observed::Probe<machine_plan::observed::UnitSeen> = unit;
-        unit.seen()
-            .filter(|unit| unit.active_state == "active")
-            .map(|_| (*name).to_owned())
-    };
-    let mut serves = BTreeSet::new();
-    for (name, port) in SERVERS {
-        let connected =
-            tokio::time::timeout(CONNECTS, TcpStream::connect((Ipv4Addr::LOCALHOST, port)));
-        if matches!(connected.await, Ok(Ok(_))) {
-            serves.insert(name.to_owned());
-        }
-    }
-    Works {
-        heard,
-        units: UNITS.iter().zip(&seen).filter_map(runs).collect(),
-        serves,
-    }
-}
-
 /// The name of the entry that this boot is a try of, where it is one.
 fn counted() -> Option<String> {
     // In UTF-16.
@@ -302,32 +262,26 @@ pub async fn run() -> anyhow::Result<()> {
         ..record.before.clone()
     };
     // Without it nobody could order anything else.
-    before.units.insert(AGENT.to_owned());
+    before.units.insert(health::AGENT.to_owned());
     let ledger = Ledger::open(Path::new("/var/lib/machined/ledger"), boot::clock()).ok();
     let terms = match start.what.version {
         Some(_) => Terms::SYSTEM,
         None => Terms::KERNEL_ARGUMENTS,
     };
-    let began = Instant::now();
-    let mut last = String::new();
+    let (began, mut check) = (Instant::now(), HealthCheck::new(terms, before));
     let (kept, why) = loop {
         tokio::time::sleep(LOOK).await;
-        let heard = match &ledger {
-            Some(ledger) => reachability::witnesses(ledger).await,
-            None => reachability::gateways().await,
-        };
-        let evidence = works(heard).await.evidence(&before);
-        match (terms.judge(&evidence, began.elapsed()), evidence) {
-            (Some(Verdict::Well), _) => break (true, String::new()),
-            (None, Evidence::Fails(why) | Evidence::Silence(why)) if why != last => {
-                tracing::info!("{} has to prove itself: {why} yet", described(&start));
-                record.waits.clone_from(&why);
+        let sample = sample(ledger.as_ref()).await;
+        match check.observe(&sample, began.elapsed()) {
+            TrialStep::Waiting(reason) if reason == record.waits => {}
+            TrialStep::Waiting(reason) => {
+                tracing::info!("checking the health of {}: {reason}", described(&start));
+                record.waits = reason;
                 record.told_of(&start);
-                last = why;
             }
-            (None, _) => {}
-            (Some(Verdict::Sick(why)), _) => break (false, why),
-            (Some(Verdict::CannotTell(why)), _) => {
+            TrialStep::Done(Verdict::Well) => break (true, String::new()),
+            TrialStep::Done(Verdict::Sick(why)) => break (false, why),
+            TrialStep::Done(Verdict::CannotTell(why)) => {
                 break (false, format!("{why}, which may not be its fault"));
             }
         }

@@ -34,8 +34,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// A site that comes back from a power cut has its routers last.
-    pub const SYSTEM: Self = Self::seconds(0, 600, 3600);
+    /// A minute of health rules out a crash loop. After a power cut, a site's routers may be the last to return.
+    pub const SYSTEM: Self = Self::seconds(60, 600, 3600);
 
     /// They are there to change hardware, so silence is soon held against them.
     pub const KERNEL_ARGUMENTS: Self = Self::seconds(0, 600, 240);
@@ -107,7 +107,7 @@ mod tests {
         let fails = || (Evidence::Fails(why()), Verdict::Sick(why()));
         let silence = || (Evidence::Silence(why()), Verdict::CannotTell(why()));
         for (terms, (evidence, verdict), seconds) in [
-            (Terms::SYSTEM, works(), 0),
+            (Terms::SYSTEM, works(), 60),
             (Terms::SYSTEM, fails(), 600),
             (Terms::SYSTEM, silence(), 3600),
             (Terms::KERNEL_ARGUMENTS, silence(), 240),

@@ -1,10 +1,15 @@
 //! Evidence about a start that is tried: another version, or other arguments for the kernel. Only what the machine could do
 //! before the restart counts against it, and what depends on others only while those are heard.
 
+mod health;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::health::{
+    API_SERVER, ETCD, HealthCheck, HealthSample, KUBELET, MACHINE_API, TrialStep,
+};
 use crate::judge::Evidence;
 use crate::starts::Heard;
 
@@ -18,6 +23,12 @@ pub struct Works {
     pub units: BTreeSet<String>,
     /// Whether its API server and its etcd listen, by their names: they need others of the cluster.
     pub serves: BTreeSet<String>,
+    /// The components whose health endpoint reports success. Older agents do not record this.
+    ///
+    /// New checks belong here. An older agent reads this record after a rollback, and would wait
+    /// in vain for any name in `units` or `serves` that it does not know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healthy: Option<BTreeSet<String>>,
 }
 
 impl Works {
@@ -72,6 +83,7 @@ mod tests {
             },
             units: set(units),
             serves: set(serves),
+            healthy: None,
         }
     }
 

@@ -7,7 +7,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use machine_node::release::{self, Progress, System};
 use machine_node::systemd::Systemd;
-use machine_node::{reachability, trial};
+use machine_node::trial;
 use machine_plan::trial::Works;
 
 use super::NodeControl;
@@ -70,7 +70,7 @@ impl Versions for NodeControl {
     }
 
     fn works(&self) -> BoxFuture<'_, Works> {
-        async { trial::works(reachability::witnesses(&self.ledger).await).await }.boxed()
+        async { trial::sample(Some(&self.ledger)).await.works }.boxed()
     }
 
     fn write_release(&self) -> BoxStream<'static, Result<machine_node::release::Progress, String>> {
