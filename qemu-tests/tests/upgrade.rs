@@ -35,13 +35,21 @@ fn a_version_is_kept_when_it_is_good_and_left_when_it_is_not() -> anyhow::Result
     let health = refusal(home, &["health", "-n", &node], 60)?;
     ensure!(health.contains("upgrade-failed"), "{health}");
     let refused = refusal(home, &["rollback", "-n", &node], 60)?;
-    ensure!(refused.contains("did not prove itself"), "{refused}");
+    ensure!(
+        refused.contains("0.0.1 failed on this machine"),
+        "{refused}"
+    );
 
     upgrade(home, &node, "0.0.1")?;
     machine.console("version 0.0.1 has proved itself: it is kept", 10)?;
     let good = release("0.0.1")?;
     let again = machinectl(home, &["upgrade", &good, "-n", &node], 60)?;
     ensure!(again.contains("runs there already"), "{again}");
+    // The installed version's own agent reads the config for this.
+    let planned = machinectl(home, &["rollback", "-n", &node, "--dry-run"], 120)?;
+    ensure!(planned.contains("0.0.1    0.0.0"), "{planned}");
+    let events = machinectl(home, &["events", "-n", &node], 60)?;
+    ensure!(!events.contains("could not check the config"), "{events}");
     machine.cut_power();
     shop.done();
     Ok(())

@@ -69,7 +69,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Reboot(args) => power::reboot(common, args).await,
         Command::Shutdown(args) => power::shutdown(common, args).await,
         Command::Upgrade(args) => upgrade::run(common, args).await,
-        Command::Rollback(args) => upgrade::rollback(common, args).await,
+        Command::Rollback(args) => upgrade::rollback::run(common, args).await,
         Command::Rollout(command) => Box::pin(rollout::run(common, command)).await,
         Command::Reset(args) => reset::run(common, args).await,
         Command::Cancel { order } => power::cancel(common, order.unwrap_or_default()).await,

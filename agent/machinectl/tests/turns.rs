@@ -333,6 +333,44 @@ fn a_release_is_everywhere_before_the_first_machine_restarts_with_it() {
 }
 
 #[test]
+fn rollback_never_boots_a_version_that_is_only_staged_or_was_just_left() {
+    // w2 fails the upgrade, so w3 has 1.2.0 only staged.
+    let desk = Desk::new(&[Mood::Well, Mood::GoesBack, Mood::Well]);
+    release(desk.home.path());
+    assert_eq!(desk.run(&["upgrade", "new release"]).0, 1);
+    let starts = || {
+        desk.done()
+            .into_iter()
+            .filter(|done| done.contains("starts"))
+            .collect::<Vec<_>>()
+    };
+    let before = starts().len();
+
+    let (exit, out, err) = desk.run(&["rollback", "--dry-run"]);
+    assert_eq!(
+        (exit, rows(&out)),
+        (0, vec![vec!["w1", "1.2.0", "1.1.0"]]),
+        "{err}"
+    );
+    assert_eq!(starts().len(), before);
+    let (exit, out, err) = desk.run(&["rollback"]);
+    assert!(
+        exit == 0 && out.contains("rolled back  on 1.1.0"),
+        "{out}{err}"
+    );
+    assert!(
+        err.contains("skipping w2: version 1.2.0 failed") && err.contains("skipping w3"),
+        "{err}"
+    );
+    let (exit, _, err) = desk.run(&["rollback"]);
+    assert!(
+        exit == 3 && err.contains("no version to roll back to"),
+        "{err}"
+    );
+    assert_eq!(starts()[before..], ["w1 starts 1.1.0"]);
+}
+
+#[test]
 fn the_first_machine_that_comes_back_old_ends_an_upgrade() {
     let desk = Desk::new(&[Mood::GoesBack, Mood::Well]);
     release(desk.home.path());

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use machine_plan::minors::Has;
-use machine_plan::release::{Manifest, Version};
+use machine_plan::release::{LastTrial, Manifest, Slots, Version};
 use machine_plan::starts::{self, Start, What};
 use machine_plan::trial::Works;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use super::trial::{self, Record};
 use super::{boot_loader, firmware, kernel_arguments};
 use crate::durable;
 
-pub use accepts::accepts;
+pub use accepts::{accepts, config_problems};
 pub use receive::{blob, receive};
 pub(crate) use slot::EMPTY;
 
@@ -67,6 +67,8 @@ pub struct System {
     pub other: Option<Version>,
     /// What the one beside it has, where it was prepared and has not run since.
     pub other_has: Option<Has>,
+    /// The version that was last staged from a release file.
+    pub last_staged: Option<Version>,
     /// Below which nobody goes back.
     pub floor: Version,
     /// Whether this machine's own disk decides what starts.
@@ -97,6 +99,7 @@ impl System {
         Self {
             running,
             other,
+            last_staged: ready.as_ref().map(|ready| ready.version),
             other_has: ready
                 .filter(|ready| Some(ready.version) == other)
                 .map(|ready| ready.has()),
@@ -108,6 +111,26 @@ impl System {
             folder: PathBuf::from(FOLDER),
             roots: PathBuf::from(ROOTS),
         }
+    }
+
+    /// Returns the version that a rollback boots, or the reason why there is none.
+    pub fn previous_version(&self) -> Result<Version, String> {
+        let facts = |record: &Record| {
+            let failed = record.outcome.as_ref().filter(|outcome| !outcome.kept);
+            Some(LastTrial {
+                from: record.from,
+                to: record.to?,
+                rollback: record.rollback,
+                failure: failed.map(|outcome| outcome.why.clone()),
+            })
+        };
+        let slots = Slots {
+            running: self.running,
+            inactive: self.other,
+            last_staged: self.last_staged,
+            last_trial: self.trial.as_ref().and_then(facts),
+        };
+        slots.previous_version()
     }
 
     /// What runs, where it has yet to prove itself.
@@ -166,9 +189,10 @@ pub async fn run(work: &str) -> anyhow::Result<()> {
             }
             written
         }
+        "check" => accepts::check_inactive().await,
         "start" => start().await,
         "stay" => stay().await,
-        other => anyhow::bail!("{other} is none of write, start and stay"),
+        other => anyhow::bail!("{other} is none of write, check, start and stay"),
     }
 }
 
@@ -216,7 +240,9 @@ async fn start() -> anyhow::Result<()> {
     firmware::forget_choices();
     let there = boot_loader::all(esp.path())?;
     let ready = read::<Manifest>(Path::new(FOLDER).join(READY)).ok();
-    let (image, own, floor) = match ready.filter(|manifest| manifest.version == order.version) {
+    let staged = ready.filter(|manifest| manifest.version == order.version);
+    let rollback = staged.is_none() && System::look().previous_version() == Ok(order.version);
+    let (image, own, floor) = match staged {
         Some(manifest) => (
             manifest.start.image,
             manifest.start.arguments,
@@ -240,7 +266,15 @@ async fn start() -> anyhow::Result<()> {
     };
     let start = Start::next(&there, what, order.works.heard);
     let now = Record::last().map(|last| last.floor()).unwrap_or_default();
-    Record::of(&start, running, (now, floor), &order.by, order.works).keep()?;
+    let record = Record {
+        rollback,
+        ..Record::of(&start, running, (now, floor), &order.by, order.works)
+    };
+    match record.keep() {
+        // The running version may be the reason why the state partition is full. The boot loader still counts the tries.
+        Err(error) if rollback => tracing::warn!("rolling back without a trial record: {error:#}"),
+        written => written?,
+    }
     boot_loader::add(esp.path(), &start)
 }
 

@@ -64,6 +64,9 @@ pub struct Record {
     /// The same once this one is kept.
     #[serde(default)]
     pub raises_floor: Version,
+    /// Whether this is a manual rollback to the version that ran before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rollback: bool,
     /// Who ordered it.
     #[serde(default)]
     pub by: String,

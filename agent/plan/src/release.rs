@@ -2,8 +2,10 @@
 
 mod manifest;
 mod refusals;
+mod rollback;
 mod version;
 
 pub use manifest::{FORMAT, Manifest, Part, Partition, Place, Start};
 pub use refusals::{Here, no_room, refusals};
+pub use rollback::{LastTrial, Slots};
 pub use version::Version;

@@ -17,6 +17,9 @@ pub struct UpgradeArgs {
     /// The file's SHA-256, as whoever offers the release tells it. A URL needs it.
     #[arg(long, value_name = "SHA256")]
     pub digest: Option<String>,
+    /// Confirm that the release may be older than the running version. Without this, a downgrade prints a warning.
+    #[arg(long)]
+    pub downgrade: bool,
     /// Say what speaks against it on each machine, and do nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -31,6 +34,9 @@ pub struct UpgradeArgs {
 /// `rollback`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct RollbackArgs {
+    /// Show which version each machine would boot, run the preflight checks, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
     /// How machines go down.
     #[command(flatten)]
     pub power: PowerArgs,

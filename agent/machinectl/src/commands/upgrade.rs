@@ -1,6 +1,7 @@
 //! `upgrade` and `rollback`: all questions first, then one machine after the other, each on the new version and well before the next.
 
 pub(super) mod file;
+pub(super) mod rollback;
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use machined_proto::v1::{
 };
 
 use super::drain;
-use crate::args::{Common, PowerArgs, RollbackArgs, UpgradeArgs};
+use crate::args::{Common, PowerArgs, UpgradeArgs};
 use crate::client::Link;
 use crate::command;
 use crate::failure::Failure;
@@ -36,6 +37,20 @@ struct Asked {
     role: String,
     system: SystemVersions,
     refused: Vec<String>,
+}
+
+/// A request to boot the version in a machine's inactive slot.
+struct Switch<'a> {
+    version: &'a str,
+    rollback: bool,
+    power: PowerArgs,
+    timeout: Option<Duration>,
+}
+
+/// A machine that runs another version now and is healthy.
+struct Switched {
+    version: String,
+    took: Duration,
 }
 
 /// Brings machines to a release.
@@ -82,6 +97,14 @@ pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failur
         return Err(Failure::refused(message)
             .next("leave those machines out of -n, or do what is said there first"));
     }
+    for (name, asked) in fleet::good(&rest).filter(|_| !args.downgrade) {
+        let running = &asked.system.running;
+        if is_older(version, running) {
+            crate::tell!(
+                "{name}: warning: this downgrades from {running} to {version}; --downgrade confirms that"
+            );
+        }
+    }
     drain::warn_about_hard_limit(args.power.drain, args.power.force);
     if args.dry_run {
         if !args.power.force {
@@ -110,45 +133,26 @@ pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failur
     }
     let targets = prepared.into_iter().map(|one| one.target).collect();
     let done = fleet::one_by_one(targets, |target| async move {
-        Box::pin(start(session, &target, (version, args.power, args.timeout))).await
+        let switch = Switch {
+            version,
+            rollback: false,
+            power: args.power,
+            timeout: args.timeout,
+        };
+        Box::pin(start(session, &target, switch)).await
     });
     let mut again = command!("machinectl upgrade {}", args.release.display());
     if let Some(digest) = &args.digest {
         again.push_str(&command!(" --digest {}", digest));
     }
-    conclude(session, done.await, version, (again, args.power))
+    conclude(session, done.await, "upgraded", (again, args.power))
 }
 
-/// Brings machines back to what they had.
-pub(super) async fn rollback(common: &Common, args: RollbackArgs) -> Result<(), Failure> {
-    let session = &Session::open(common)?;
-    let asked = fleet::ask(session.named_targets("rollback")?, |target| async move {
-        let asked = ask(&session.connect(&target).await?).await?;
-        let system = &asked.system;
-        let why = match () {
-            () if system.other.is_empty() => {
-                format!("there is no other version beside {}", system.running)
-            }
-            () if system.state == "went-back" && system.tried == system.other => format!(
-                "version {} beside it did not prove itself: {}",
-                system.other, system.message
-            ),
-            () => return Ok(asked),
-        };
-        Err(Failure::refused(format!("{target}: {why}")))
-    })
-    .await;
-    if asked.iter().any(|outcome| outcome.result.is_err()) {
-        return fleet::conclude(asked);
-    }
-    drain::warn_about_hard_limit(args.power.drain, args.power.force);
-    let targets = in_order(asked);
-    let done = fleet::one_by_one(targets, |target| async move {
-        let other = ask(&session.connect(&target).await?).await?.system.other;
-        Box::pin(start(session, &target, (&other, args.power, args.timeout))).await
-    });
-    let again = ("machinectl rollback".to_owned(), args.power);
-    conclude(session, done.await, "the version before", again)
+fn is_older(version: &str, than: &str) -> bool {
+    let parse = |text: &str| text.parse::<machine_plan::release::Version>().ok();
+    parse(version)
+        .zip(parse(than))
+        .is_some_and(|(version, than)| version < than)
 }
 
 async fn ask(link: &Link) -> Result<Asked, Failure> {
@@ -244,8 +248,14 @@ async fn prepare(session: &Session, target: &Target, release: &Release) -> Resul
 async fn start(
     session: &Session,
     target: &Target,
-    (version, power, timeout): (&str, PowerArgs, Option<Duration>),
-) -> Result<Duration, Failure> {
+    switch: Switch<'_>,
+) -> Result<Switched, Failure> {
+    let Switch {
+        version,
+        rollback,
+        power,
+        timeout,
+    } = switch;
     let timeout = power.drain.timeout(timeout, UPGRADE_TIMEOUT);
     let progress = &mut Progress::new(target.label());
     let link = session.connect(target).await?;
@@ -260,6 +270,7 @@ async fn start(
         max_grace_seconds: power.drain.max_grace_seconds(),
         force: power.force,
         strict_drain: false,
+        rollback,
     };
     link.call("upgrade", link.machine().upgrade(request))
         .await?;
@@ -283,7 +294,10 @@ async fn start(
     if status.settled && (status.node_ready || !wait::is_node(&status)) {
         wait::follow(session, target, Goal::Ready, left(), progress).await?;
     }
-    Ok(began.elapsed())
+    Ok(Switched {
+        version: version.to_owned(),
+        took: began.elapsed(),
+    })
 }
 
 async fn proven(
@@ -321,18 +335,18 @@ async fn proven(
 
 fn conclude(
     session: &Session,
-    done: fleet::OneByOne<Duration>,
-    version: &str,
+    done: fleet::OneByOne<Switched>,
+    verb: &str,
     (again, power): (String, PowerArgs),
 ) -> Result<(), Failure> {
-    let row = |outcome: &Outcome<Duration>| {
+    let row = |outcome: &Outcome<Switched>| {
         let (result, detail) = match &outcome.result {
-            Ok(took) => (
-                "upgraded",
+            Ok(Switched { version, took }) => (
+                verb.to_owned(),
                 format!("on {version} and well after {}", time::span(*took)),
             ),
             Err(failure) => (
-                "not upgraded",
+                format!("not {verb}"),
                 failure
                     .message
                     .lines()
@@ -341,7 +355,7 @@ fn conclude(
                     .to_owned(),
             ),
         };
-        vec![outcome.target.label().to_owned(), result.to_owned(), detail]
+        vec![outcome.target.label().to_owned(), result, detail]
     };
     let left = |target: &Target| vec![target.label().to_owned(), "not begun".into(), String::new()];
     let rows = done

@@ -816,6 +816,12 @@ impl MachineService for Fake {
             ..Default::default()
         })
     }
+    async fn check_rollback(
+        &self,
+        _: Request<CheckRollbackRequest>,
+    ) -> Answer<CheckRollbackResponse> {
+        Err(Status::unimplemented("as an older agent answers"))
+    }
     async fn preview_drain(&self, _: Request<PreviewDrainRequest>) -> Answer<PreviewDrainResponse> {
         answer(PreviewDrainResponse {
             pods: vec!["default/cache".to_owned(), "default/web".to_owned()],

@@ -111,6 +111,8 @@ pub trait Versions: Send + Sync {
     fn system(&self) -> System;
     /// What this machine does now that another version has to do as well.
     fn works(&self) -> BoxFuture<'_, Works>;
+    /// Returns what the version in the inactive slot refuses in this machine's config.
+    fn config_problems_of_inactive_version(&self) -> BoxFuture<'_, Result<Vec<String>, String>>;
     /// Has the release that was received written beside the system that runs, and tells how far that is until it is done.
     fn write_release(&self) -> BoxStream<'static, Result<release::Progress, String>>;
 }

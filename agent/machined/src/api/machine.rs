@@ -421,6 +421,15 @@ impl MachineService for Machine {
         Ok(Response::new(v1::UpgradeResponse { order }))
     }
 
+    async fn check_rollback(
+        &self,
+        request: Request<v1::CheckRollbackRequest>,
+    ) -> RpcResult<v1::CheckRollbackResponse> {
+        Ok(Response::new(
+            self.rollback_preflight(request.get_ref().force).await,
+        ))
+    }
+
     async fn get_minors(
         &self,
         _: Request<v1::GetMinorsRequest>,

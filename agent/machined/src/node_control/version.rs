@@ -15,6 +15,9 @@ use crate::api::control::Versions;
 
 const WRITES: &str = "machined-release@write.service";
 
+/// The unit's own time limit. Without the system bus, the agent cannot see that the unit has ended.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// Between two looks at how far it is.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -46,6 +49,7 @@ pub fn write(systemd: Systemd) -> BoxStream<'static, Result<Progress, String>> {
 
 /// The next step after that one.
 async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> {
+    let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
     loop {
         tokio::time::sleep(LOOK).await;
         // First: what it has said before it ended is there then.
@@ -57,6 +61,11 @@ async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> 
             () if ended => {
                 return Err(format!(
                     "{WRITES} ended without a word: machinectl logs {WRITES}"
+                ));
+            }
+            () if tokio::time::Instant::now() >= deadline => {
+                return Err(format!(
+                    "{WRITES} has made no progress for an hour: machinectl logs {WRITES}"
                 ));
             }
             () => {}
@@ -71,6 +80,15 @@ impl Versions for NodeControl {
 
     fn works(&self) -> BoxFuture<'_, Works> {
         async { trial::sample(Some(&self.ledger)).await.works }.boxed()
+    }
+
+    fn config_problems_of_inactive_version(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        async {
+            release::config_problems(&self.systemd)
+                .await
+                .map_err(|e| format!("{e:#}"))
+        }
+        .boxed()
     }
 
     fn write_release(&self) -> BoxStream<'static, Result<machine_node::release::Progress, String>> {

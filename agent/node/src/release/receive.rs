@@ -23,6 +23,20 @@ const SILENCE: Duration = Duration::from_secs(60);
 pub async fn receive(
     folder: &Path,
     manifest: &Manifest,
+    blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
+    came: impl Fn(u32),
+) -> Result<(), Status> {
+    let received = write_parts(folder, manifest, blobs, came).await;
+    if received.is_err() {
+        // The parts would use the space that the next attempt needs.
+        let _ = std::fs::remove_dir_all(folder);
+    }
+    received
+}
+
+async fn write_parts(
+    folder: &Path,
+    manifest: &Manifest,
     mut blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
     came: impl Fn(u32),
 ) -> Result<(), Status> {
@@ -136,7 +150,7 @@ mod tests {
                 .await
                 .unwrap_err();
             assert!(told.message().contains(why), "{told}");
-            assert!(!folder.join(RECEIVED).exists());
+            assert!(!folder.exists());
         }
     }
 }

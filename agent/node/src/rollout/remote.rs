@@ -228,6 +228,7 @@ impl Machines {
             max_grace_seconds: rollout.options.max_grace_seconds,
             force: false,
             strict_drain: true,
+            rollback: false,
         };
         let ordered = async {
             self.client(at(machine))

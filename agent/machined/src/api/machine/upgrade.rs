@@ -54,9 +54,14 @@ impl Machine {
             |(manifest, _)| manifest.version.to_string(),
         );
         let record = record.object(object);
-        let (manifest, refused) = match dry_run {
-            true => judged?,
-            false => self.written_down(record, judged, |_| None).await?,
+        let (manifest, refused) = match judged {
+            judged if dry_run => judged?,
+            Ok((manifest, refused)) if !refused.is_empty() => {
+                let refusal = Status::failed_precondition(refused.join("; "));
+                self.parts.audit.note(record.refused(&refusal)).await;
+                (manifest, refused)
+            }
+            judged => self.written_down(record, judged, |_| None).await?,
         };
         if dry_run || !refused.is_empty() {
             let answer = v1::PrepareUpgradeResponse {
@@ -197,16 +202,9 @@ impl Machine {
         }
     }
 
-    /// Restarts the machine with the other version that is here.
-    pub(super) async fn start_other(
-        &self,
-        peer: &Peer,
-        request: v1::UpgradeRequest,
-    ) -> Result<String, Status> {
-        let wrong = |why: String| Status::invalid_argument(why);
-        let version: Version = request.version.parse().map_err(wrong)?;
-        let system = self.parts.control.system();
-        let refused = match system.other {
+    /// Returns the reason why the machine cannot boot `version` from its inactive slot now.
+    async fn refusal_to_boot(&self, system: &System, version: Version) -> Option<String> {
+        match system.other {
             _ if !system.own_disk => Some(
                 "this machine's kernel comes from outside its disk, which decides what starts"
                     .to_owned(),
@@ -222,7 +220,7 @@ impl Machine {
                 "version {version} is older than {}, below which nobody goes back",
                 system.floor
             )),
-            Some(other) if other == version => self.lacks_minors(&system).await,
+            Some(other) if other == version => self.lacks_minors(system).await,
             Some(other) => Some(format!(
                 "version {version} is not here: {other} is beside {}",
                 system.running
@@ -231,6 +229,70 @@ impl Machine {
                 "there is no other version beside {}",
                 system.running
             )),
+        }
+    }
+
+    /// Returns the reason why `version` cannot run with this machine's config.
+    async fn refusal_of_config(&self, version: Version) -> Option<String> {
+        match self
+            .parts
+            .control
+            .config_problems_of_inactive_version()
+            .await
+        {
+            Ok(problems) if problems.is_empty() => None,
+            Ok(problems) => Some(format!(
+                "version {version} does not accept this machine's config: {}. Apply a config without these settings first",
+                problems.join("; ")
+            )),
+            // A rollback has to work on a damaged machine too. A version that does not boot is left automatically.
+            Err(error) => {
+                let message = format!("could not check the config: {error}");
+                self.parts
+                    .board
+                    .emit("upgrade", format!("version {version}"), message);
+                None
+            }
+        }
+    }
+
+    /// Runs a rollback's preflight checks, and changes nothing.
+    pub(super) async fn rollback_preflight(&self, force: bool) -> v1::CheckRollbackResponse {
+        let system = self.parts.control.system();
+        let mut answer = v1::CheckRollbackResponse::default();
+        match system.previous_version() {
+            Err(reason) => answer.unavailable = reason,
+            Ok(version) => {
+                answer.version = version.to_string();
+                answer
+                    .refused
+                    .extend(self.refusal_to_boot(&system, version).await);
+                if answer.refused.is_empty() && !force {
+                    answer.refused.extend(self.refusal_of_config(version).await);
+                }
+            }
+        }
+        answer
+    }
+
+    /// Restarts the machine with the other version that is here.
+    pub(super) async fn start_other(
+        &self,
+        peer: &Peer,
+        request: v1::UpgradeRequest,
+    ) -> Result<String, Status> {
+        let wrong = |why: String| Status::invalid_argument(why);
+        let version: Version = request.version.parse().map_err(wrong)?;
+        let system = self.parts.control.system();
+        let refused = match system.previous_version() {
+            Err(reason) if request.rollback => Some(reason),
+            _ => self.refusal_to_boot(&system, version).await,
+        };
+        // A rollout stages its release again after every config change, which repeats this check.
+        let checks_config = !request.force && !request.strict_drain;
+        let refused = match refused {
+            None if checks_config => self.refusal_of_config(version).await,
+            refused => refused,
         };
         let record = Record::new(peer, "Upgrade");
         if let Some(why) = refused {

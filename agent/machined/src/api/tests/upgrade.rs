@@ -127,6 +127,11 @@ async fn what_speaks_against_a_release_is_told_and_nothing_is_kept() {
     let [only] = answers.as_slice() else {
         panic!("{answers:?}")
     };
+    let logged = served.audit().last().unwrap().to_string();
+    assert!(
+        logged.contains("outside its disk"),
+        "{logged}"
+    );
     for why in ["outside its disk", "runs here already", "MB are free"] {
         assert!(only.refused.iter().any(|one| one.contains(why)), "{only:?}");
     }
@@ -168,4 +173,43 @@ async fn a_config_says_whose_releases_count_too() {
     let answers = prepared(&mut client, parts).await.unwrap();
     assert_eq!(answers.last().unwrap().percent, 100);
     assert!(folder.path().join("release/received.json").exists());
+}
+
+#[tokio::test]
+async fn a_rollback_is_refused_for_a_staged_version_a_refused_config_and_the_floor() {
+    let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let (served, _folder) = machine(&key).await;
+    let client = client(&served, "machined:admin").await;
+    let version = |text: &str| text.parse().ok();
+    let rollback = v1::UpgradeRequest {
+        version: "1.0.0".to_owned(),
+        rollback: true,
+        ..Default::default()
+    };
+    let refused = async |reason: &str| {
+        let check = client
+            .clone()
+            .check_rollback(v1::CheckRollbackRequest::default())
+            .await;
+        let check = format!("{:?}", check.unwrap().into_inner());
+        let status = client.clone().upgrade(rollback.clone()).await.unwrap_err();
+        assert!(
+            check.contains(reason) && status.message().contains(reason),
+            "{check} {status}"
+        );
+        assert!(!served.orders.in_progress());
+    };
+    let change = |change: &dyn Fn(&mut System)| change(&mut served.control.system.lock().unwrap());
+
+    change(&|system| (system.other, system.last_staged) = (version("1.0.0"), version("1.0.0")));
+    refused("only staged").await;
+    change(&|system| (system.last_staged, system.floor) = (version("1.1.0"), system.running));
+    refused("older than 1.1.0").await;
+    change(&|system| system.floor = Default::default());
+    *served.control.config_problems.lock().unwrap() =
+        vec!["machine.colour: unknown field".to_owned()];
+    refused("machine.colour").await;
+    served.control.config_problems.lock().unwrap().clear();
+    client.clone().upgrade(rollback.clone()).await.unwrap();
+    assert!(served.orders.in_progress());
 }

@@ -1,0 +1,122 @@
+//! Decides whether the inactive slot holds the version that ran before the current one.
+
+use super::Version;
+
+/// What a machine knows about its two OS slots.
+#[derive(Debug, Clone, Default)]
+pub struct Slots {
+    /// The version in the active slot.
+    pub running: Version,
+    /// The version in the inactive slot.
+    pub inactive: Option<Version>,
+    /// The version that was last staged from a release file, if its manifest still exists.
+    pub last_staged: Option<Version>,
+    /// The latest attempt to boot another version.
+    pub last_trial: Option<LastTrial>,
+}
+
+/// The facts of a trial record that a rollback depends on.
+#[derive(Debug, Clone, Default)]
+pub struct LastTrial {
+    /// The version that ran before the trial.
+    pub from: Version,
+    /// The version that was tried.
+    pub to: Version,
+    /// Whether the trial was a manual rollback. Older agents do not record this.
+    pub rollback: bool,
+    /// Why the trial failed, if it did.
+    pub failure: Option<String>,
+}
+
+impl Slots {
+    /// Returns the version that a rollback boots, or the reason why there is none.
+    pub fn previous_version(&self) -> Result<Version, String> {
+        let running = self.running;
+        let inactive = self
+            .inactive
+            .ok_or_else(|| format!("there is no other version beside {running}"))?;
+        let trial = self.last_trial.as_ref();
+        let failed = trial.filter(|trial| trial.to == inactive);
+        if let Some(reason) = failed.and_then(|trial| trial.failure.as_ref()) {
+            return Err(format!(
+                "version {inactive} failed on this machine: {reason}"
+            ));
+        }
+        let staged_last = self.last_staged == Some(inactive);
+        match trial.filter(|trial| (trial.from, trial.to) == (inactive, running)) {
+            Some(trial) if trial.rollback => Err(format!(
+                "this machine was already rolled back from version {inactive} to {running}"
+            )),
+            // An older agent rolled back without recording it, or the earlier version was staged again.
+            Some(_) if staged_last => Err(format!(
+                "version {inactive} was staged more recently than {running}, or this machine was already rolled back from it"
+            )),
+            Some(_) => Ok(inactive),
+            // Staging the running version left the slot that was active then untouched.
+            None if self.last_staged == Some(running) => Ok(inactive),
+            None => Err(format!(
+                "version {inactive} is only staged: it did not run before {running}"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn version(minor: u32) -> Version {
+        format!("1.{minor}.0").parse().unwrap()
+    }
+
+    fn trial(from: u32, to: u32) -> LastTrial {
+        LastTrial {
+            from: version(from),
+            to: version(to),
+            ..LastTrial::default()
+        }
+    }
+
+    #[test]
+    fn only_the_version_that_ran_before_is_a_rollback_target() {
+        let rollback = LastTrial {
+            rollback: true,
+            ..trial(2, 1)
+        };
+        let failed = LastTrial {
+            failure: Some("kubelet crashed".to_owned()),
+            ..trial(1, 2)
+        };
+        // The minor versions that are running, inactive and last staged, and the last trial.
+        #[rustfmt::skip]
+        let rows = [
+            ("an upgrade from the installed version", 2, 1, Some(2), Some(trial(1, 2)), "1.1.0"),
+            ("a downgrade", 1, 2, Some(1), Some(trial(2, 1)), "1.2.0"),
+            ("an upgrade, then an interrupted transfer", 2, 1, None, Some(trial(1, 2)), "1.1.0"),
+            ("an upgrade, then a cancelled rollback", 2, 1, Some(2), None, "1.1.0"),
+            ("staged on a new machine", 1, 2, Some(2), None, "only staged"),
+            ("staged after an upgrade", 2, 3, Some(3), Some(trial(1, 2)), "only staged"),
+            ("a staged downgrade", 3, 1, Some(1), Some(trial(2, 3)), "only staged"),
+            ("staged, then an interrupted transfer", 2, 3, None, Some(trial(1, 2)), "only staged"),
+            ("a failed upgrade", 1, 2, Some(2), Some(failed), "failed on this machine: kubelet crashed"),
+            ("a rollback", 1, 2, None, Some(rollback), "already rolled back"),
+            ("a rollback by an older agent", 1, 2, Some(2), Some(trial(2, 1)), "already rolled back"),
+        ];
+        for (history, running, inactive, staged, last_trial, expected) in rows {
+            let slots = Slots {
+                running: version(running),
+                inactive: Some(version(inactive)),
+                last_staged: staged.map(version),
+                last_trial,
+            };
+            match slots.previous_version() {
+                Ok(version) => assert_eq!(version.to_string(), expected, "{history}"),
+                Err(reason) => assert!(
+                    !expected.starts_with("1.") && reason.contains(expected),
+                    "{history}: {reason}"
+                ),
+            }
+        }
+        assert!(Slots::default().previous_version().is_err());
+    }
+}
