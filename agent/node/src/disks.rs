@@ -2,8 +2,10 @@
 
 pub(crate) mod content;
 mod partition;
+mod pod_volumes;
 pub(crate) mod table;
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -20,7 +22,7 @@ const LIST: Duration = Duration::from_secs(30);
 
 // With its names it lists partitions below their disks, without them beside.
 const COLUMNS: &str =
-    "NAME,PATH,TYPE,SIZE,MODEL,SERIAL,WWN,TRAN,RO,FSTYPE,LABEL,PARTLABEL,MOUNTPOINTS";
+    "NAME,KNAME,PATH,TYPE,SIZE,MODEL,SERIAL,WWN,TRAN,RO,FSTYPE,LABEL,PARTLABEL,MOUNTPOINTS";
 
 /// What the ISO file system of a medium is called (image/media.sh).
 const MEDIUM: &str = "MACHINED";
@@ -41,6 +43,9 @@ struct Listed {
 
 #[derive(Deserialize)]
 struct Device {
+    /// The kernel's name, which differs from the path's for device-mapper devices.
+    #[serde(default)]
+    kname: String,
     path: String,
     r#type: String,
     size: Option<u64>,
@@ -69,14 +74,41 @@ pub async fn list() -> anyhow::Result<Vec<Disk>> {
     Ok(once_each(devices.into_iter().map(disk).collect()))
 }
 
-/// The same by udev's word alone, for an agent that may open no disk: one that seems empty may not be.
-pub async fn known() -> anyhow::Result<Vec<Disk>> {
-    Ok(once_each(devices().await?.into_iter().map(disk).collect()))
+/// Returns the disks, and the devices of those that pods use as CSI volumes.
+///
+/// This relies on udev's data, for an agent that may open no disk: a disk that seems empty may not be.
+pub async fn known_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
+    let devices = devices().await?;
+    let mounts = std::fs::read("/proc/self/mountinfo").context("read the mount table")?;
+    let pod_volumes = pod_volumes::among(&devices, &String::from_utf8_lossy(&mounts));
+    Ok((
+        once_each(devices.into_iter().map(disk).collect()),
+        pod_volumes,
+    ))
 }
 
 async fn devices() -> anyhow::Result<Vec<Device>> {
     let arguments = ["--json", "--bytes", "--output", COLUMNS];
-    read(&programs::run("lsblk", &arguments, "", LIST).await?)
+    let mut devices = read(&programs::run("lsblk", &arguments, "", LIST).await?)?;
+    for device in &mut devices {
+        let in_sysfs = Path::new("/sys/block").join(&device.kname);
+        device.tran = nvme_fabric(&in_sysfs).or(device.tran.take());
+    }
+    Ok(devices)
+}
+
+/// Returns the network transport of an NVMe over Fabrics disk. `lsblk` reports `nvme` for local and remote disks alike.
+fn nvme_fabric(disk_in_sysfs: &Path) -> Option<String> {
+    // `device` is the controller. With native multipath it is the subsystem, which links to its controllers.
+    let device = disk_in_sysfs.join("device");
+    let entries = std::fs::read_dir(&device).ok()?.flatten();
+    let mut controllers = entries.map(|entry| entry.path()).chain([device.clone()]);
+    controllers.find_map(|controller| {
+        let transport = std::fs::read_to_string(controller.join("transport")).ok()?;
+        REMOTE
+            .contains(&transport.trim())
+            .then(|| transport.trim().to_owned())
+    })
 }
 
 fn read(text: &str) -> anyhow::Result<Vec<Device>> {
@@ -244,6 +276,22 @@ mod tests {
         let mut disks = read(&text).unwrap();
         assert_eq!(disks.len(), 1, "a loop device is no disk");
         disk(disks.remove(0))
+    }
+
+    #[test]
+    fn nvme_over_tcp_is_a_remote_disk() {
+        for (controller, transport, expected) in [
+            ("device", "pcie\n", None),
+            ("device", "tcp\n", Some("tcp")),
+            ("device/nvme1", "rdma\n", Some("rdma")),
+        ] {
+            let disk = tempfile::tempdir().unwrap();
+            let controller = disk.path().join(controller);
+            std::fs::create_dir_all(&controller).unwrap();
+            crate::durable::replace(&controller.join("transport"), transport.as_bytes(), 0o600)
+                .unwrap();
+            assert_eq!(nvme_fabric(disk.path()).as_deref(), expected);
+        }
     }
 
     fn parts(parts: &[(&str, &str)]) -> String {

@@ -20,6 +20,9 @@ use crate::{disks, durable, files};
 /// The state partition of the disk that this system runs from, by either name (image/initrd/init).
 const OWN: &str = "/dev/machined/state";
 
+/// udev's link to any device with the label of a NoCloud seed.
+const SEED: &str = "/dev/machined/seed";
+
 /// Its name, and that while it is to be wiped.
 const STATE: &str = "state";
 const DOOMED: &str = "state-reset";
@@ -41,15 +44,18 @@ pub async fn storage(config: &MachineConfig, systemd: &Systemd) -> Storage {
     let unfit = systemd.start(CHECKS).await.err().map(|_| {
         format!("the boot partition cannot record a reset: machinectl logs {CHECKS} says why")
     });
-    let listed = disks::known()
+    let listed = disks::known_and_pod_volumes()
         .await
         .inspect_err(|error| tracing::warn!("cannot list the disks: {error:#}"));
     let etcd = config
         .volumes()
         .iter()
         .find(|volume| volume.mount_path == ETCD_DATA);
+    let (disks, pod_volumes) = listed.unwrap_or_default();
     Storage {
-        disks: listed.unwrap_or_default(),
+        disks,
+        pod_volumes,
+        has_seed: Path::new(SEED).exists(),
         state: std::fs::canonicalize(OWN)
             .unwrap_or_default()
             .display()

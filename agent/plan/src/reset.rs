@@ -37,6 +37,14 @@ impl DiskId {
         }
     }
 
+    /// Identifies the disk in a dry run's answer, and in the confirmation that repeats that answer.
+    pub fn token(&self) -> String {
+        format!(
+            "serial={:?} wwn={:?} bytes={}",
+            self.serial, self.wwn, self.bytes
+        )
+    }
+
     /// The disk, where it can be told from all others.
     pub fn find<'a>(&self, disks: &'a [Disk]) -> Option<&'a Disk> {
         let named = !self.serial.is_empty() || !self.wwn.is_empty();
@@ -67,6 +75,10 @@ pub struct Storage {
     pub etcd: Option<DiskSelector>,
     /// Why the next start could not be told what to wipe.
     pub unfit: Option<String>,
+    /// The devices of the disks that a CSI driver has mounted or mapped for pods.
+    pub pod_volumes: Vec<String>,
+    /// Whether a NoCloud seed is attached.
+    pub has_seed: bool,
 }
 
 /// What a reset would do, in lines for a person.
@@ -80,6 +92,18 @@ pub struct Loss {
     pub kept: Vec<String>,
     /// Why it is not done.
     pub refused: Vec<String>,
+    /// What the operator should know before confirming.
+    pub warnings: Vec<String>,
+}
+
+impl Loss {
+    /// Refuses the reset if it would wipe a disk that is not among the `confirmed` [tokens](DiskId::token).
+    pub fn require_confirmed(&mut self, confirmed: &[String]) {
+        let tokens = self.wipe.disks.iter().map(DiskId::token);
+        self.refused.extend(tokens.filter(|token| !confirmed.contains(token)).map(|token| {
+            format!("a disk has appeared since the list was confirmed ({token}): run the command again to see the new list")
+        }));
+    }
 }
 
 /// `named`: further disks, by serial number or world wide name.
@@ -87,6 +111,9 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
     let (mut loss, all) = (Loss::default(), &storage.disks);
     loss.wipe.etcd = scope >= Scope::Etcd;
     loss.refused.extend(storage.unfit.clone());
+    loss.warnings.extend(storage.has_seed.then(|| {
+        "a device labelled cidata is attached: after the reset the machine takes its first config from there, unless you detach or wipe the device".to_owned()
+    }));
     let own = all
         .iter()
         .find(|disk| disk.parts.iter().any(|part| part.path == storage.state));
@@ -146,13 +173,16 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
     for disk in all.iter().filter(|disk| Some(*disk) != own) {
         let foreign = disk.unusable.filter(|why| *why != IN_USE);
         let of_etcd = Some(disk) == etcds;
+        let mut paths = disk.others.iter().chain([&disk.path]);
+        let of_pod = paths.any(|path| storage.pod_volumes.contains(path));
         let meant = named.iter().any(|name| is(disk, name))
             || (of_etcd && loss.wipe.etcd)
-            || (scope == Scope::Everything && foreign.is_none() && !disk.usb);
+            || (scope == Scope::Everything && foreign.is_none() && !disk.usb && !of_pod);
         let id = DiskId::of(disk);
         let against = match id.find(all) {
             None => Some(
-                "it has no serial number or WWN of its own, and could be taken for another after the restart",
+                "it has no serial number or WWN of its own, and could be taken for another after the restart. \
+                 Give the disk a serial number in the hypervisor, or keep its data with --wipe state",
             ),
             Some(_) if of_etcd && !loss.wipe.etcd => {
                 Some("it has etcd's data, which this scope keeps")
@@ -160,12 +190,14 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
             Some(_) => foreign,
         };
         match (meant, against) {
+            (false, _) if of_pod => loss.kept.push(format!("{}, a pod's volume", shown(disk))),
             (false, _) => loss.kept.push(shown(disk)),
             (true, Some(why)) => loss
                 .refused
                 .push(format!("cannot wipe {}: {why}", shown(disk))),
             (true, None) => {
-                loss.lost.push(format!("all of {}", shown(disk)));
+                let owner = if of_pod { ", a pod's volume" } else { "" };
+                loss.lost.push(format!("all of {}{owner}", shown(disk)));
                 loss.wipe.disks.push(id);
             }
         }
@@ -215,7 +247,7 @@ mod tests {
             disks: disks.into(),
             state,
             etcd: Some(etcd),
-            unfit: None,
+            ..Storage::default()
         }
     }
 
@@ -315,6 +347,58 @@ mod tests {
             storage.disks[2].serial = serial.to_owned();
             let loss = asked(&storage, Scope::Everything, "");
             assert!(loss.refused[0].contains("taken for another"), "{loss:?}");
+            assert!(loss.refused[0].contains("in the hypervisor"), "{loss:?}");
         }
+    }
+
+    #[test]
+    fn an_attached_seed_is_a_warning_and_no_refusal() {
+        let mut storage = storage();
+        assert!(asked(&storage, Scope::Etcd, "").warnings.is_empty());
+        storage.has_seed = true;
+        let loss = asked(&storage, Scope::Etcd, "");
+        assert!(loss.refused.is_empty() && loss.warnings[0].contains("cidata"));
+    }
+
+    #[test]
+    fn a_pods_volume_is_wiped_only_if_it_is_named() {
+        let mut storage = storage();
+        storage.disks[2].others = vec!["/dev/second-path".to_owned()];
+        for device in ["/dev/data", "/dev/second-path"] {
+            storage.pod_volumes = vec![device.to_owned()];
+            let wipes = |loss: &Loss| loss.wipe.disks.iter().any(|id| id.serial == "data");
+            let everything = asked(&storage, Scope::Everything, "");
+            assert!(!wipes(&everything) && everything.refused.is_empty());
+            assert!(
+                everything
+                    .kept
+                    .concat()
+                    .contains("serial data), a pod's volume")
+            );
+            let named = asked(&storage, Scope::Everything, "data");
+            assert!(wipes(&named) && named.lost.concat().contains("a pod's volume"));
+        }
+    }
+
+    #[test]
+    fn a_disk_that_appears_after_the_confirmation_refuses_the_reset() {
+        let mut storage = storage();
+        let listed = asked(&storage, Scope::Everything, "").wipe.disks;
+        let confirmed: Vec<_> = listed.iter().map(DiskId::token).collect();
+        let refused = |storage: &Storage| {
+            let mut loss = asked(storage, Scope::Everything, "");
+            loss.require_confirmed(&confirmed);
+            loss.refused
+        };
+        storage.disks.remove(2);
+        assert_eq!(
+            refused(&storage),
+            [""; 0],
+            "a shorter list is still confirmed"
+        );
+        storage
+            .disks
+            .push(disk("/dev/data", "new", 480, Holds::Nothing));
+        assert!(refused(&storage)[0].contains("serial=\"new\""));
     }
 }

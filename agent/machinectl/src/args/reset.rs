@@ -13,7 +13,7 @@ pub enum Wiped {
     State,
     /// etcd's data, on whichever disk. The machine leaves etcd before, and its node is deleted.
     Etcd,
-    /// Both, and all other local disks but those on USB.
+    /// Both, and all other local disks except USB disks and pods' CSI volumes.
     Everything,
 }
 

@@ -31,6 +31,14 @@ pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure>
     output::show(args.output.format, &fleet::as_value(&asked, shape), || {
         listed(&asked)
     })?;
+    let mut confirmed = std::collections::BTreeMap::new();
+    for (name, answer) in fleet::good(&asked) {
+        confirmed.insert(name.to_owned(), answer.disks.clone());
+        for warning in &answer.warnings {
+            crate::tell!("{name}: warning: {warning}");
+        }
+    }
+    let confirmed = &confirmed;
     let judged = asked.into_iter().map(|Outcome { target, result }| Outcome {
         result: result.and_then(|answer| unrefused(&target, answer)),
         target,
@@ -48,6 +56,10 @@ pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure>
     }
     let (timeout, all) = (args.drain.timeout(args.timeout, RESET_TIMEOUT), &targets);
     let done = fleet::one_by_one(targets.clone(), |target| async move {
+        let request = &ResetRequest {
+            confirmed: confirmed.get(target.label()).cloned().flatten(),
+            ..request.clone()
+        };
         let answer = unrefused(&target, ask(session, &target, request, false).await?)?;
         let mut progress = Progress::new(target.label());
         progress.tell("order", &answer.order);
@@ -81,6 +93,7 @@ fn request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
         scope: scope.into(),
         disks: args.disks.clone(),
         quick: args.quick,
+        confirmed: None,
     })
 }
 
@@ -112,7 +125,7 @@ fn unrefused(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Fa
 }
 
 fn shape(answer: &ResetResponse) -> Value {
-    json!({ "lost": answer.lost, "kept": answer.kept, "refused": answer.refused })
+    json!({ "lost": answer.lost, "kept": answer.kept, "refused": answer.refused, "warnings": answer.warnings })
 }
 
 fn listed(asked: &[Outcome<ResetResponse>]) -> String {

@@ -802,11 +802,19 @@ impl MachineService for Fake {
     async fn reset(&self, request: Request<ResetRequest>) -> Answer<ResetResponse> {
         let asked = request.into_inner();
         let refused = self.seen.mood == Mood::Refuses && !asked.force;
+        let disks = Some(DiskList {
+            ids: vec!["S1".into()],
+        });
         if !asked.dry_run && !refused {
+            assert_eq!(
+                asked.confirmed, disks,
+                "the order repeats the dry run's list"
+            );
             self.done(&format!("reset {:?} {:?}", asked.scope(), asked.disks));
         }
         answer(ResetResponse {
             order: "reset-1".into(),
+            disks,
             lost: vec!["all of /dev/sdb (serial S1)".into()],
             refused: ["the last member", "no such disk"]
                 .map(Into::into)

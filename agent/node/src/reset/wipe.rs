@@ -24,6 +24,10 @@ const FORMAT: Duration = Duration::from_secs(600);
 /// Of each end, where a quick one finds tables and signatures.
 const ENDS: u64 = 16 << 20;
 
+/// Ceph keeps copies of an OSD's label at 1, 10, 100 and 1000 GiB, and `wipefs` knows none of them. [`ENDS`] bytes are
+/// erased at each, which also covers an OSD on a logical volume that fills the disk.
+const CEPH_LABELS: [u64; 4] = [1 << 30, 10 << 30, 100 << 30, 1000 << 30];
+
 /// Overwritten at once, and how often the console hears how far that is.
 const PIECE: u64 = 256 << 20;
 const PROGRESS: Duration = Duration::from_secs(30);
@@ -190,6 +194,9 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
         let ends = ENDS.min(length);
         zero(&file, 0, ends)?;
         zero(&file, length - ends, ends)?;
+        for at in CEPH_LABELS.into_iter().filter(|at| *at < length) {
+            zero(&file, at, ENDS.min(length - at))?;
+        }
         let (mut at, mut told) = (0, Instant::now());
         while !quick && at < length {
             let piece = PIECE.min(length - at);
@@ -212,6 +219,9 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
             FORMAT,
         )
         .await?;
+    } else if let Err(error) = programs::run("blkdiscard", &["--force", &path], "", FORMAT).await {
+        // Zeros take space on thin storage, and a discard returns it. Not every disk supports that.
+        tracing::info!("reset: cannot discard {path}: {error:#}");
     }
     Ok(())
 }

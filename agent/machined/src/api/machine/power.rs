@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use machine_node::time::now_ms;
 use machine_plan::machine_order::{MachineOrder, MachineVerb};
+use machine_plan::reset::Wipe;
 use tonic::Status;
 
 use super::Machine;
@@ -67,9 +68,12 @@ pub(super) fn order(
 
 /// Why an order is refused while this one is open.
 pub(super) fn busy(id: &str) -> String {
-    format!(
-        "{id} is being carried out: machinectl cancel calls it off, and --force takes its place"
-    )
+    let force = if id.starts_with(MachineVerb::Reset(Wipe::default()).word()) {
+        "A forced reboot or shutdown only delays a reset until the next boot"
+    } else {
+        "--force replaces it"
+    };
+    format!("{id} is being carried out: machinectl cancel cancels it. {force}")
 }
 
 impl Machine {
@@ -130,5 +134,18 @@ impl Machine {
         };
         self.parts.audit.note(record).await;
         id
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn force_is_not_offered_as_a_way_to_stop_a_reset() {
+        assert!(super::busy("reboot-1").contains("--force replaces"));
+        let reset = super::busy("reset-1");
+        assert!(
+            reset.contains("machinectl cancel") && reset.contains("only delays"),
+            "{reset}"
+        );
     }
 }

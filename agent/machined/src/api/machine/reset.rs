@@ -4,7 +4,7 @@ use machine_node::ledger::OrderState;
 use machine_plan::machine_order::MachineVerb;
 use machine_plan::membership::{Member, removal_refused};
 use machine_plan::observed::Probe;
-use machine_plan::reset::{Scope, loss};
+use machine_plan::reset::{DiskId, Scope, loss};
 use machined_proto::v1;
 use tonic::Status;
 
@@ -40,6 +40,12 @@ impl Machine {
         let storage = control.storage(config.clone()).await;
         let mut loss = loss(&storage, scope, &asked.disks);
         loss.wipe.quick = asked.quick;
+        let ids: Vec<_> = loss.wipe.disks.iter().map(DiskId::token).collect();
+        match &asked.confirmed {
+            Some(confirmed) => loss.require_confirmed(&confirmed.ids),
+            None if asked.dry_run || ids.is_empty() => {}
+            None => loss.warnings.push("the request has no confirmed list of disks: the disks that are attached now are wiped".to_owned()),
+        }
         let how = power::DrainOptions {
             drain_seconds: asked.drain_seconds,
             budget_seconds: asked.budget_seconds,
@@ -51,6 +57,8 @@ impl Machine {
             lost: loss.lost,
             kept: loss.kept,
             refused: loss.refused,
+            warnings: loss.warnings,
+            disks: Some(v1::DiskList { ids }),
             ..Default::default()
         };
         // The version that it may go back to might not know how to wipe.

@@ -107,6 +107,29 @@ mod real {
     }
 
     #[tokio::test]
+    async fn a_quick_wipe_removes_all_copies_of_cephs_label() {
+        const LABEL: &[u8; 23] = b"bluestore block device\n";
+        let disk = LoopDisk::new(12 << 30, "label: gpt\n");
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .open(disk.path())
+            .unwrap();
+        // The last one is where LVM puts it.
+        let places = [0, 1 << 30, 10 << 30, (10 << 30) + (1 << 20)];
+        for at in places {
+            file.write_all_at(LABEL, at).unwrap();
+        }
+        file.sync_all().unwrap();
+        erase(disk.path(), true).await.unwrap();
+        for at in places {
+            let mut found = *LABEL;
+            file.read_exact_at(&mut found, at).unwrap();
+            assert_eq!(found, [0; 23], "at {at}");
+        }
+    }
+
+    #[tokio::test]
     async fn what_is_mounted_is_not_wiped() {
         let (disk, place) = (used(OTHER), tempfile::tempdir().unwrap());
         let (part, place) = (&disk.parts()[1], place.path().to_str().unwrap());
