@@ -38,6 +38,50 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
             0,
             "nothing speaks against version 1.1.0",
         ),
+        (
+            &[
+                "start",
+                &release,
+                "--dry-run",
+                "--wait-for",
+                "nodes .status.phaze=Running",
+            ],
+            0,
+            "is closed: nodes/cp1 has no .status.phaze",
+        ),
+        (
+            &[
+                "start",
+                &release,
+                "--dry-run",
+                "--wait-for",
+                "pods -l job=backup --none .status.phase=Running",
+            ],
+            0,
+            "is open: objects checked: 0",
+        ),
+        (
+            &[
+                "start",
+                &release,
+                "--downgrade",
+                "--wait-for",
+                "pods --none -l job=backup",
+            ],
+            3,
+            "cannot be used with --downgrade",
+        ),
+        (
+            &[
+                "start",
+                &release,
+                "--dry-run",
+                "--hours",
+                "Sun 2am-4am +0100",
+            ],
+            0,
+            "maintenance window",
+        ),
     ] {
         let ran = cluster.machinectl_ends(&[&["rollout"], words].concat(), 60)?;
         ensure!(

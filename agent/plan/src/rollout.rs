@@ -16,7 +16,7 @@ mod step;
 mod tests;
 
 pub use begin::{Asked, Order};
-pub use gate::Gate;
+pub use gate::{EXTENDED_GATES, Gate, GateState, GateTally};
 pub use hours::Hours;
 pub use leader::{Follower, LEASE};
 pub use options::{Bound, Options};

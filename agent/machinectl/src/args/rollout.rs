@@ -79,9 +79,9 @@ pub struct StartRolloutArgs {
     /// How long each machine has to be well before another takes its place.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub pause: Option<Duration>,
-    /// What objects have to say before a machine begins: 'RESOURCE[/NAME] [-n NAMESPACE] [-l SELECTOR] TEST', where TEST is
-    /// condition=TYPE, .FIELD=VALUE or .FIELD!=VALUE. May be repeated.
-    #[arg(long, value_name = "GATE", allow_hyphen_values = true)]
+    /// A gate that has to be open before each machine: 'RESOURCE[/NAME] [-n NAMESPACE] [-l SELECTOR] [--where TEST] [--none] TEST'.
+    /// TEST is condition=TYPE, .FIELD=VALUE, .FIELD!=VALUE, or the --for option of kubectl wait. May be repeated.
+    #[arg(long, value_name = "GATE", allow_hyphen_values = true, value_parser = gate)]
     pub wait_for: Vec<Gate>,
     /// When machines may begin, such as 'Mon-Fri 22:00-06:00 +01:00'; in UTC without an offset. May be repeated.
     #[arg(long, value_name = "HOURS")]
@@ -114,4 +114,9 @@ pub struct StartRolloutArgs {
 
 fn minor(part: Part, text: &str) -> Result<String, String> {
     part.minor(text).map(|minor| part.version(minor))
+}
+
+fn gate(text: &str) -> Result<Gate, String> {
+    let gate: Gate = text.parse()?;
+    gate.mistake().map_or(Ok(gate), Err)
 }

@@ -30,10 +30,10 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
     let mut cluster = Cluster::new(common)?;
     let (rollout, follow, format) = match command {
         RolloutCommand::Start(args) => {
-            let rollout = start(&mut cluster, &args).await?;
+            let (rollout, gates) = start(&mut cluster, &args).await?;
             if args.dry_run {
                 warn_about_pods(&cluster.session, &rollout).await;
-                return files::print(&shown::planned(&rollout));
+                return files::print(&shown::planned(&rollout, &gates));
             }
             (rollout, args.follow, Format::Table)
         }
@@ -249,7 +249,18 @@ fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
     }
 }
 
-async fn start(cluster: &mut Cluster, args: &StartRolloutArgs) -> Result<Rollout, Failure> {
+/// Returns the rollout and, for a dry run, what each gate finds now.
+async fn start(
+    cluster: &mut Cluster,
+    args: &StartRolloutArgs,
+) -> Result<(Rollout, Vec<String>), Failure> {
+    for warning in args
+        .hours
+        .iter()
+        .filter_map(machine_plan::rollout::Hours::ambiguity)
+    {
+        crate::tell!("warning: {warning}");
+    }
     let release = args
         .release
         .as_ref()
@@ -281,7 +292,7 @@ async fn start(cluster: &mut Cluster, args: &StartRolloutArgs) -> Result<Rollout
             release.map_or("order", |_| "release")
         );
     }
-    Ok(rollout)
+    Ok((rollout, last.gates))
 }
 
 /// The last answer.

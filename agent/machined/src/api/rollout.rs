@@ -123,8 +123,18 @@ impl RolloutService for Rollouts {
             if !head.dry_run {
                 parts.audit.note(record).await;
             }
+            let gates = match &started {
+                Ok(Started::New(rollout) | Started::Open(rollout)) if head.dry_run => {
+                    parts.rollouts.describe_gates(rollout).await
+                }
+                _ => Vec::new(),
+            };
+            let answer = |started| v1::StartRolloutResponse {
+                gates,
+                ..messages::started(started)
+            };
             // Whoever has gone does not hear it.
-            let _ = tell.send(started.map(messages::started)).await;
+            let _ = tell.send(started.map(answer)).await;
         });
         Ok(Response::new(ReceiverStream::new(answers).boxed()))
     }

@@ -9,7 +9,7 @@ use machine_node::ledger::Entry;
 use machine_node::rollout::record::{self, RecordError, Stored};
 use machine_node::rollout::{Machines, cluster};
 use machine_plan::release::Manifest;
-use machine_plan::rollout::{Order, Rollout, Steer};
+use machine_plan::rollout::{EXTENDED_GATES, Listing, Options, Order, Rollout, Steer};
 use machined_proto::v1::UpgradeWish;
 use tonic::Status;
 
@@ -67,6 +67,15 @@ impl Rollouts {
     /// The cluster's last one.
     pub async fn last(&self) -> Result<Rollout, Status> {
         Ok(Self::stored(&self.control_plane()?.1).await?.rollout)
+    }
+
+    /// Describes what each of a rollout's gates finds now.
+    pub async fn describe_gates(&self, rollout: &Rollout) -> Vec<String> {
+        let Ok((_, client)) = self.control_plane() else {
+            return Vec::new();
+        };
+        let gates = rollout.options.gates.iter();
+        futures_util::future::join_all(gates.map(|gate| cluster::describe(&client, gate))).await
     }
 
     /// As it is afterwards.
@@ -188,6 +197,45 @@ impl Rollouts {
     }
 }
 
+/// Any control plane may lead the rollout, and an older agent cannot read a record that contains an extended gate.
+async fn extended_gate_problems(
+    machines: &Machines,
+    listing: &Listing,
+    options: &Options,
+) -> Vec<String> {
+    let Some(gate) = options.gates.iter().find(|gate| gate.is_extended()) else {
+        return Vec::new();
+    };
+    let mut problems = Vec::new();
+    if options.downgrade {
+        problems.push(
+            "the older version may not be able to read it, so it cannot be used with --downgrade"
+                .to_owned(),
+        );
+    }
+    for machine in listing
+        .machines
+        .iter()
+        .filter(|machine| machine.role.is_control_plane())
+    {
+        let name = &machine.name;
+        match machines
+            .supports((name, machine.role, machine.address), EXTENDED_GATES)
+            .await
+        {
+            Ok(true) => {}
+            Ok(false) => problems.push(format!(
+                "{name} runs an agent that cannot read it: upgrade the control planes first"
+            )),
+            Err(error) => {
+                problems.push(format!("cannot check whether {name} can read it: {error}"))
+            }
+        }
+    }
+    let explain = |problem| format!("--wait-for '{gate}' uses newer syntax: {problem}");
+    problems.into_iter().map(explain).collect()
+}
+
 /// The record that an order would be, and all that speaks against it.
 async fn judged(
     (entry, client): (&Arc<Entry>, &KubeClient),
@@ -212,8 +260,12 @@ async fn judged(
         .buffer_unordered(AT_ONCE)
         .collect()
         .await;
-    let mut refused = Vec::new();
+    let mut refused = extended_gate_problems(&machines, &listing, &order.options).await;
     for gate in &order.options.gates {
+        refused.extend(
+            gate.mistake()
+                .map(|why| format!("--wait-for '{gate}': {why}")),
+        );
         refused.extend(cluster::closed(client, gate).await.err());
     }
     Ok(

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use machine_config::Role;
 use machine_plan::minors::{minor_of, skew};
-use machine_plan::rollout::{Gate, Listed, Listing};
+use machine_plan::rollout::{Gate, GateState, GateTally, Listed, Listing};
 use serde_json::Value;
 
 use crate::kube::{ALL_NODES, KubeClient, List, NodeObject, collection, escaped};
@@ -67,6 +67,24 @@ pub async fn list(client: &KubeClient, etcd: Vec<(String, IpAddr)>) -> Result<Li
 
 /// Why a gate is closed. The error: it cannot be told, for there is no such object or no answer.
 pub async fn closed(client: &KubeClient, gate: &Gate) -> Result<Option<String>, String> {
+    match state(client, gate).await? {
+        GateState::Open(_) => Ok(None),
+        GateState::Closed(reason) => Ok(Some(reason)),
+        GateState::NoObjects => Err(format!("--wait-for '{gate}': there is no such object")),
+    }
+}
+
+/// Describes what a gate finds now, for a dry run.
+pub async fn describe(client: &KubeClient, gate: &Gate) -> String {
+    match state(client, gate).await {
+        Ok(GateState::Open(found)) => format!("gate '{gate}' is open: {found}"),
+        Ok(GateState::Closed(reason)) => format!("gate '{gate}' is closed: {reason}"),
+        Ok(GateState::NoObjects) => format!("gate '{gate}' is closed: there is no such object"),
+        Err(error) => error,
+    }
+}
+
+async fn state(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
     let fail = |why: String| format!("--wait-for '{gate}': {why}");
     let path = collection(
         client,
@@ -79,38 +97,33 @@ pub async fn closed(client: &KubeClient, gate: &Gate) -> Result<Option<String>, 
         fail("the cluster has no such resource: kubectl api-resources lists them".to_owned())
     })?;
     path += &format!("?limit={PAGE}");
-    if let Some(name) = &gate.name {
-        path += &format!(
-            "&fieldSelector={}",
-            escaped(&format!("metadata.name={name}"))
-        );
+    let name = gate
+        .name
+        .as_ref()
+        .map(|name| format!("metadata.name={name}"));
+    let fields: Vec<_> = name
+        .into_iter()
+        .chain(gate.field_selector.clone())
+        .collect();
+    if !fields.is_empty() {
+        path += &format!("&fieldSelector={}", escaped(&fields.join(",")));
     }
     if let Some(selector) = &gate.selector {
         path += &format!("&labelSelector={}", escaped(selector));
     }
-    let (mut all, mut failing, mut first, mut more) = (0, 0, None, String::new());
+    let (mut tally, mut more) = (GateTally::default(), String::new());
     loop {
         let page = client
             .get::<Value>(&format!("{path}&continue={}", escaped(&more)))
             .await;
         let page = page.map_err(|e| fail(e.to_string()))?;
         for object in page["items"].as_array().into_iter().flatten() {
-            let why = gate.fails(object);
-            (all, failing) = (all + 1, failing + usize::from(why.is_some()));
-            first = first.or(why);
+            gate.count(object, &mut tally);
         }
         match page["metadata"]["continue"].as_str() {
-            None | Some("") => break,
+            None | Some("") => return Ok(gate.state(tally)),
             Some(token) => token.clone_into(&mut more),
         }
-    }
-    match first {
-        _ if all == 0 => Err(fail("there is no such object".to_owned())),
-        Some(first) if failing > 1 => Ok(Some(format!(
-            "{first}, and {} more of {all} do not pass",
-            failing - 1
-        ))),
-        first => Ok(first),
     }
 }
 

@@ -178,6 +178,16 @@ impl Machines {
         .await
     }
 
+    /// Whether a machine's agent reports this feature.
+    pub async fn supports(&self, at: At<'_>, feature: &str) -> Result<bool, String> {
+        within(ASKED, async {
+            let version = self.client(at).await?.version(v1::VersionRequest {}).await;
+            let features = version.map_err(told)?.into_inner().features;
+            Ok(features.iter().any(|reported| reported == feature))
+        })
+        .await
+    }
+
     /// Puts the release beside its system. A copy that proves to be damaged is forgotten, and fetched anew.
     pub async fn prepare(
         &self,

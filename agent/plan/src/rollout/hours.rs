@@ -43,6 +43,75 @@ impl Hours {
         let day = (since.div_euclid(DAY) + THURSDAY).rem_euclid(7);
         usize::try_from(day).is_ok_and(|day| self.days[day]) && since.rem_euclid(DAY) < self.lasts
     }
+
+    /// Returns the next time after `now` at which the window opens. Both are Unix seconds.
+    pub fn next_opening(&self, now: i64) -> i64 {
+        let today = (now.div_euclid(60) + self.offset - self.begins).div_euclid(DAY);
+        let opening = |day: i64| (day * DAY + self.begins - self.offset) * 60;
+        let mut openings = (today + 1..=today + 7).map(opening);
+        openings.find(|time| self.has(*time)).unwrap_or(now)
+    }
+
+    /// Warns if the window could be meant as cron's days of the week, as `1-5` is.
+    pub fn ambiguity(&self) -> Option<String> {
+        let (from, to) = self.text.split(' ').next()?.split_once('-')?;
+        let (from, to) = (cron_day(from)?, cron_day(to)?);
+        let (begins, ends) = (clock(self.begins), clock((self.begins + self.lasts) % DAY));
+        Some(format!(
+            "--hours '{self}' means {begins} to {ends} every day. For days of the week, write '{from}-{to}'"
+        ))
+    }
+}
+
+fn clock(minutes: i64) -> String {
+    format!("{:02}:{:02}", minutes / 60, minutes % 60)
+}
+
+fn cron_day(number: &str) -> Option<&'static str> {
+    let names = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+    names.get(number.parse::<usize>().ok()?).copied()
+}
+
+/// Translates a weekly or daily cron schedule into a window of four hours.
+fn from_cron(fields: &[&str]) -> Option<String> {
+    let [minute, hour, "*", "*", weekdays] = fields else {
+        return None;
+    };
+    let begins = minutes(&format!("{hour}:{minute:0>2}")).filter(|begins| *begins < DAY)?;
+    let mut days = String::new();
+    for c in weekdays.chars().filter(|c| *c != '*') {
+        days.push_str(cron_day(&c.to_string()).unwrap_or(&c.to_string()));
+    }
+    let window = format!(
+        "{days} {}-{}",
+        clock(begins),
+        clock((begins + 4 * 60) % DAY)
+    );
+    window
+        .parse::<Hours>()
+        .ok()
+        .map(|_| window.trim().to_owned())
+}
+
+/// Rewrites other tools' spellings, `2am-5:30pm` and `+0100`, in the syntax that every agent reads.
+fn normalised(word: &str) -> String {
+    let twelve_hour = |time: &str| {
+        let time = time.to_ascii_lowercase();
+        let morning = time.strip_suffix("am").map(|time| (time, 0));
+        let (time, noon) = morning.or(time.strip_suffix("pm").map(|time| (time, DAY / 2)))?;
+        let time = minutes(time).filter(|time| (60..13 * 60).contains(time))?;
+        Some(clock(time % (DAY / 2) + noon))
+    };
+    let span = word
+        .split_once('-')
+        .and_then(|(from, to)| twelve_hour(from).zip(twelve_hour(to)));
+    match (span, word.strip_prefix(['+', '-'])) {
+        (Some((from, to)), _) => format!("{from}-{to}"),
+        (_, Some(digits)) if digits.len() == 4 && digits.bytes().all(|b| b.is_ascii_digit()) => {
+            format!("{}:{}", &word[..3], &word[3..])
+        }
+        _ => word.to_owned(),
+    }
 }
 
 impl FromStr for Hours {
@@ -62,7 +131,16 @@ impl FromStr for Hours {
             .replace('–', "-")
             .replace(" - ", "-")
             .replace(", ", ",");
-        let mut words = plain.split_whitespace().peekable();
+        let fields: Vec<_> = plain.split_whitespace().collect();
+        if fields.len() == 5 && fields.contains(&"*") {
+            let why = "a cron schedule has no end time";
+            return Err(from_cron(&fields).map_or_else(
+                || wrong(why),
+                |window| format!("{why}: for four hours, write '{window}'"),
+            ));
+        }
+        let fields: Vec<_> = fields.into_iter().map(normalised).collect();
+        let mut words = fields.iter().map(String::as_str).peekable();
         let named = words.next_if(|word| word.starts_with(char::is_alphabetic));
         let days = named.map_or(Ok([true; 7]), |word| {
             days(word).ok_or_else(|| wrong(&format!("{word:?} are no days of the week")))
@@ -80,9 +158,17 @@ impl FromStr for Hours {
         }
         let zone = words.next().unwrap_or("UTC");
         let offset = offset(zone).ok_or_else(|| {
-            wrong(&format!(
-                "{zone:?} is no offset from UTC, and machines know no time zones"
-            ))
+            let why = format!("{zone:?} is no offset from UTC, and machines know no time zones");
+            if !zone
+                .chars()
+                .all(|c| c.is_ascii_alphabetic() || "/_-".contains(c))
+            {
+                return wrong(&why);
+            }
+            let window = named.into_iter().chain(timed).collect::<Vec<_>>().join(" ");
+            format!(
+                "{why}: for that zone's current offset, write \"{window} $(TZ={zone} date +%z)\""
+            )
         })?;
         if let Some(word) = words.next() {
             return Err(wrong(&format!("{word:?} is one word too many")));
@@ -202,6 +288,48 @@ mod tests {
     }
 
     #[test]
+    fn other_tools_spellings_are_stored_in_the_syntax_of_older_agents() {
+        for (text, stored) in [
+            ("sun,sat 2am-5am", "sun,sat 02:00-05:00 UTC"),
+            ("10:30PM-12am", "22:30-00:00 UTC"),
+            ("12pm-1pm -0530", "12:00-13:00 -05:30"),
+            ("02:00-05:00 +0100", "02:00-05:00 +01:00"),
+        ] {
+            assert_eq!(text.parse::<Hours>().unwrap().to_string(), stored);
+        }
+    }
+
+    #[test]
+    fn bare_numbers_that_could_be_cron_days_get_a_warning() {
+        let warning = |text: &str| text.parse::<Hours>().unwrap().ambiguity();
+        let cron = warning("1-5").unwrap();
+        assert!(
+            cron.contains("01:00 to 05:00") && cron.contains("'Mon-Fri'"),
+            "{cron}"
+        );
+        assert_eq!(
+            [warning("01:00-05:00"), warning("Sat 1-5"), warning("22-6")],
+            [None, None, None]
+        );
+    }
+
+    #[test]
+    fn the_next_opening_is_on_the_next_listed_day() {
+        for (text, now, hours_after_monday) in [
+            ("Sun 02:00-04:00 +01:00", 0, 6 * 24 + 1),
+            ("Mon 02:00-04:00", 1, 2),
+            ("Mon 02:00-04:00", 3, 7 * 24 + 2),
+            ("22:00-06:00 -05:00", 12, 27),
+        ] {
+            let opens = text
+                .parse::<Hours>()
+                .unwrap()
+                .next_opening(MONDAY + now * 3600);
+            assert_eq!(opens, MONDAY + hours_after_monday * 3600, "{text}");
+        }
+    }
+
+    #[test]
     fn what_is_wrong_with_hours_is_named() {
         for (text, why) in [
             ("", "neither"),
@@ -212,7 +340,15 @@ mod tests {
             ("22:00-22:00", "to another"),
             ("22:00-25:00", "to another"),
             ("1:5-2:00", "to another"),
-            ("10pm-6am", "to another"),
+            ("13pm-6am", "to another"),
+            ("10-6am", "to another"),
+            ("0 2 * * 0", "write 'Sun 02:00-06:00'"),
+            ("30 22 * * 1-5", "write 'Mon-Fri 22:30-02:30'"),
+            ("*/5 2 1 * *", "cron schedule"),
+            (
+                "sun,sat 02:00-05:00 Europe/Berlin",
+                "\"sun,sat 02:00-05:00 $(TZ=Europe/Berlin date +%z)\"",
+            ),
             ("22:00-06:00 Europe/Berlin", "no time zones"),
             ("22:00-06:00 ä", "no time zones"),
             ("Sat 1-2 UTC Sun", "too many"),

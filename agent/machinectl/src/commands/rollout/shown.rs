@@ -1,5 +1,6 @@
 //! A rollout, for people and for programs.
 
+use machine_plan::rollout::Hours;
 use machined_proto::v1::{Rollout, StatusResponse};
 use serde_json::{Value, json};
 
@@ -51,12 +52,35 @@ pub(crate) fn line(rollout: &Rollout) -> String {
 }
 
 /// What an order would do.
-pub(super) fn planned(rollout: &Rollout) -> String {
+pub(super) fn planned(rollout: &Rollout, gates: &[String]) -> String {
+    let window = maintenance_window(rollout, jiff::Timestamp::now().as_second());
+    let lines: String = gates
+        .iter()
+        .chain(&window)
+        .map(|line| format!("{line}\n"))
+        .collect();
     format!(
-        "{}\nnothing speaks against version {}, and nothing was done\n",
+        "{}\n{lines}nothing speaks against version {}, and nothing was done\n",
         machines(rollout),
         rollout.version
     )
+}
+
+/// Describes whether a maintenance window is open at `now`, or when the next one opens.
+fn maintenance_window(rollout: &Rollout, now: i64) -> Option<String> {
+    let texts = &rollout.options.as_ref()?.hours;
+    let windows: Vec<Hours> = texts.iter().filter_map(|text| text.parse().ok()).collect();
+    if windows.iter().any(|window| window.has(now)) {
+        return Some("a maintenance window is open now".to_owned());
+    }
+    let next = windows
+        .iter()
+        .map(|window| window.next_opening(now))
+        .min()?;
+    Some(format!(
+        "the next maintenance window opens at {}",
+        time::shown(next * 1000)
+    ))
 }
 
 /// With its machines. What matters most is last: there may be hundreds.
@@ -73,6 +97,8 @@ pub(super) fn whole(rollout: &Rollout) -> String {
             rollout.leader,
             time::shown(rollout.looked_ms)
         );
+        let window = maintenance_window(rollout, jiff::Timestamp::now().as_second());
+        text.extend(window.map(|window| format!("\n{window}")));
     }
     text += &format!("\n{}\n", line(rollout));
     if !rollout.next_step.is_empty() {

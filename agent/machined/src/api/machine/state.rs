@@ -20,6 +20,7 @@ impl Machine {
         let current = self.parts.ledger.current();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         v1::VersionResponse {
+            features: vec![machine_plan::rollout::EXTENDED_GATES.to_owned()],
             version: env!("CARGO_PKG_VERSION").to_owned(),
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),

@@ -128,10 +128,7 @@ async fn what_speaks_against_a_release_is_told_and_nothing_is_kept() {
         panic!("{answers:?}")
     };
     let logged = served.audit().last().unwrap().to_string();
-    assert!(
-        logged.contains("outside its disk"),
-        "{logged}"
-    );
+    assert!(logged.contains("outside its disk"), "{logged}");
     for why in ["outside its disk", "runs here already", "MB are free"] {
         assert!(only.refused.iter().any(|one| one.contains(why)), "{only:?}");
     }

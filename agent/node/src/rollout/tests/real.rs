@@ -155,6 +155,10 @@ async fn gates_read_any_resource(client: &KubeClient) {
         "Volume/pvc-100",
         "vol -n default -l is!=degraded",
         "volumes.storage -l is=healthy",
+        "volumes -l 'is in (healthy, rebuilding)'",
+        "volumes --field-selector metadata.name=pvc-100",
+        "volumes --where .metadata.labels.is!=degraded",
+        "volumes -n kube-system --none",
     ] {
         assert_eq!(
             closed(&format!("{open} .status.robustness=healthy")).await,

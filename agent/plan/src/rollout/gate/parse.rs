@@ -1,0 +1,158 @@
+//! Reads a gate from its text.
+
+use super::Gate;
+use super::predicate::Predicate;
+
+const LONGEST: usize = 500;
+
+pub(super) fn gate(text: &str) -> Result<Gate, String> {
+    if text.len() > LONGEST {
+        return Err(format!("it is longer than {LONGEST} bytes"));
+    }
+    // Older agents drop all quotes before they split the text, and their stored gates have to stay readable.
+    let unquoted = text.replace(['\'', '"'], "");
+    let plain: Vec<_> = unquoted.split_whitespace().map(str::to_owned).collect();
+    let as_plain = || {
+        from_words(
+            text.split_whitespace().collect::<Vec<_>>().join(" "),
+            &plain,
+        )
+    };
+    let Some(words) = words(text).filter(|words| *words != plain) else {
+        return as_plain();
+    };
+    match from_words(text.trim().to_owned(), &words) {
+        Ok(gate) => Ok(Gate {
+            extended: true,
+            ..gate
+        }),
+        Err(why) => as_plain().map_err(|_| why),
+    }
+}
+
+/// Splits at blanks outside quotes, and drops all quotes. Returns `None` if a quote is not closed.
+fn words(text: &str) -> Option<Vec<String>> {
+    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    for c in text.chars().chain([' ']) {
+        match (quote, c) {
+            (None, '\'' | '"') => quote = Some(c),
+            (Some(open), _) if open == c => quote = None,
+            (_, '\'' | '"') => {}
+            (None, _) if c.is_whitespace() => {
+                words.extend((!word.is_empty()).then(|| std::mem::take(&mut word)))
+            }
+            _ => word.push(c),
+        }
+    }
+    quote.is_none().then_some(words)
+}
+
+/// The parts of a gate, before they are validated.
+#[derive(Default)]
+struct Parts<'a> {
+    names: Vec<&'a str>,
+    namespace: Option<&'a str>,
+    selector: Option<&'a str>,
+    field_selector: Option<&'a str>,
+    filter: Option<&'a str>,
+    test: Option<&'a str>,
+    none: bool,
+}
+
+fn parts(words: &[String]) -> Result<Parts<'_>, String> {
+    let (mut parts, mut words) = (Parts::default(), words.iter().map(String::as_str));
+    while let Some(word) = words.next() {
+        let (flag, given) = match word.split_once('=') {
+            Some((flag, value)) if word.starts_with('-') => (flag, Some(value)),
+            _ => (word, None),
+        };
+        let mut value = || {
+            given
+                .or_else(|| words.next())
+                .ok_or_else(|| format!("{flag} lacks its value"))
+        };
+        let (place, value) = match flag {
+            "-n" | "--namespace" => (&mut parts.namespace, value()?),
+            "-l" | "--selector" => (&mut parts.selector, value()?),
+            "--field-selector" => (&mut parts.field_selector, value()?),
+            "--where" => (&mut parts.filter, value()?),
+            "--for" => (&mut parts.test, value()?),
+            "--none" if given.is_none() => {
+                parts.none = true;
+                continue;
+            }
+            "-A" | "--all" | "--all-namespaces" => continue,
+            _ if word.starts_with('-') => {
+                return Err(format!(
+                    "{word:?} is none of -n, -l, --field-selector, --for, --where and --none"
+                ));
+            }
+            _ if word.contains('=') => (&mut parts.test, word),
+            _ => {
+                parts.names.extend(word.split('/'));
+                continue;
+            }
+        };
+        if place.replace(value).is_some() {
+            return Err(format!("{word:?} is given a second time"));
+        }
+    }
+    Ok(parts)
+}
+
+fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
+    let parts = parts(words)?;
+    let (kind, name) = match parts.names[..] {
+        [kind] => (kind, None),
+        [kind, name] => (kind, Some(name)),
+        _ => return Err("it takes one resource, and perhaps an object's name".to_owned()),
+    };
+    let valid = |word: &&str| {
+        word.starts_with(char::is_alphanumeric)
+            && word
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-._:".contains(c))
+    };
+    if let Some(word) = [kind]
+        .into_iter()
+        .chain(name)
+        .chain(parts.namespace)
+        .find(|word| !valid(word))
+    {
+        return Err(format!("{word:?} is no name in Kubernetes"));
+    }
+    let kind = kind.to_ascii_lowercase();
+    let (resource, group) = kind
+        .split_once('.')
+        .map_or((kind.as_str(), None), |(resource, group)| {
+            (resource, Some(group))
+        });
+    // The rollout's status shows what a gate found, to clients with the reader role too.
+    if matches!(resource, "secret" | "secrets") {
+        return Err("it does not read Secrets".to_owned());
+    }
+    let (none, test) = match parts.test {
+        Some("delete") => (true, None),
+        Some("create") => (parts.none, None),
+        Some(test) => (parts.none, Some(Predicate::parse(test)?)),
+        None if parts.none => (true, None),
+        None => return Err("it does not say what has to hold".to_owned()),
+    };
+    let filter = parts.filter.map(Predicate::parse).transpose()?;
+    Ok(Gate {
+        text,
+        resource: resource.to_owned(),
+        group: group.map(str::to_owned),
+        name: name.map(str::to_owned),
+        namespace: parts.namespace.map(str::to_owned),
+        selector: parts.selector.map(str::to_owned),
+        field_selector: parts.field_selector.map(str::to_owned),
+        extended: none
+            || filter.is_some()
+            || parts.field_selector.is_some()
+            || test.as_ref().is_none_or(Predicate::is_extended),
+        filter,
+        none,
+        test,
+    })
+}

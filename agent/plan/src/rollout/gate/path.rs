@@ -1,0 +1,155 @@
+//! The part of kubectl's JSONPath that selects a field: keys, list indexes and `[?(@.key==value)]`.
+
+use std::fmt;
+
+use serde_json::Value;
+
+/// A path into an object. Quotes were removed from its text before it is parsed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct FieldPath {
+    text: String,
+    steps: Vec<Step>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Step {
+    Key(String),
+    /// A negative index counts from the end.
+    Index(isize),
+    All,
+    Filter {
+        path: FieldPath,
+        equals: bool,
+        value: String,
+    },
+}
+
+impl FieldPath {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let bare = text
+            .trim_matches(['{', '}'])
+            .trim()
+            .trim_start_matches('$')
+            .trim_start_matches('.');
+        let text = format!(".{bare}");
+        let steps = steps(&text).ok_or_else(|| {
+            format!("{text:?} is no field: a path has keys, indexes such as [0], and filters such as [?(@.type==\"Ready\")]")
+        })?;
+        Ok(Self { text, steps })
+    }
+
+    /// Whether the path is more than plain keys.
+    pub(super) fn is_extended(&self) -> bool {
+        self.text.contains(['[', '\\'])
+    }
+
+    /// Returns all values that the path selects.
+    pub(super) fn select<'a>(&self, object: &'a Value) -> Vec<&'a Value> {
+        let mut values = vec![object];
+        for step in &self.steps {
+            values = values
+                .into_iter()
+                .flat_map(|value| step.select(value))
+                .collect();
+        }
+        values.retain(|value| !value.is_null());
+        values
+    }
+}
+
+impl Step {
+    fn select<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
+        let items = value.as_array().map_or(&[][..], Vec::as_slice);
+        match self {
+            Self::Key(key) => value.get(key).into_iter().collect(),
+            Self::Index(index) => {
+                let index = usize::try_from(*index)
+                    .ok()
+                    .or(items.len().checked_add_signed(*index));
+                index
+                    .and_then(|index| items.get(index))
+                    .into_iter()
+                    .collect()
+            }
+            Self::All => items.iter().collect(),
+            Self::Filter {
+                path,
+                equals,
+                value,
+            } => {
+                let matches = |item: &&Value| {
+                    let found = path.select(item).into_iter().find_map(scalar);
+                    found.is_some_and(|found| (found == *value) == *equals)
+                };
+                items.iter().filter(matches).collect()
+            }
+        }
+    }
+}
+
+/// Returns a string, number or boolean as text.
+pub(super) fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+fn steps(mut rest: &str) -> Option<Vec<Step>> {
+    let mut steps = Vec::new();
+    while !rest.is_empty() {
+        if let Some(bracket) = rest.strip_prefix('[') {
+            let (inside, after) = bracket.split_once(']')?;
+            steps.push(subscript(inside)?);
+            rest = after;
+        } else {
+            let (key, after) = key(rest.strip_prefix('.')?)?;
+            steps.push(Step::Key(key));
+            rest = after;
+        }
+    }
+    Some(steps)
+}
+
+/// Reads a key, in which `\.` stands for a dot, and returns it with the rest of the text.
+fn key(text: &str) -> Option<(String, &str)> {
+    let (mut key, mut rest) = (String::new(), text);
+    loop {
+        let plain = |c: char| c.is_ascii_alphanumeric() || "-_/".contains(c);
+        let (part, after) = rest.split_at(rest.find(|c| !plain(c)).unwrap_or(rest.len()));
+        key.push_str(part);
+        match after.strip_prefix("\\.") {
+            Some(after) => (rest, key) = (after, key + "."),
+            None => return (!key.is_empty()).then_some((key, after)),
+        }
+    }
+}
+
+fn subscript(inside: &str) -> Option<Step> {
+    if let Some(filter) = inside.strip_prefix("?(@") {
+        let filter = filter.strip_suffix(')')?;
+        let equal = filter.split_once("==").map(|sides| (sides, true));
+        let ((path, value), equals) =
+            equal.or(filter.split_once("!=").map(|sides| (sides, false)))?;
+        let (path, value) = (FieldPath::parse(path).ok()?, value.trim().to_owned());
+        return Some(Step::Filter {
+            path,
+            equals,
+            value,
+        });
+    }
+    match (inside, inside.parse()) {
+        ("*", _) => Some(Step::All),
+        (_, Ok(index)) => Some(Step::Index(index)),
+        _ => key(inside)
+            .filter(|(_, rest)| rest.is_empty())
+            .map(|(key, _)| Step::Key(key)),
+    }
+}
+
+impl fmt::Display for FieldPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}

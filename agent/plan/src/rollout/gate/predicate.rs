@@ -1,0 +1,156 @@
+//! A gate's test of one object: a condition or a field, and the accepted values.
+
+use serde_json::Value;
+
+use super::path::{FieldPath, scalar};
+
+/// How many characters of a value are shown.
+const QUOTED: usize = 60;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Predicate {
+    subject: Subject,
+    /// Whether the value has to be one of `values`, or none of them.
+    equals: bool,
+    /// Separated by commas. `None` only requires the field to exist.
+    values: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Subject {
+    /// The status of the condition with this type.
+    Condition(String),
+    Field(FieldPath),
+}
+
+/// The result of a test.
+pub(super) struct Found {
+    pub(super) passes: bool,
+    /// The field and its value, for a person.
+    pub(super) text: String,
+}
+
+impl Predicate {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let (condition, jsonpath) = (
+            text.strip_prefix("condition="),
+            text.strip_prefix("jsonpath="),
+        );
+        let rest = condition.or(jsonpath).unwrap_or(text);
+        let (left, values) = match split_at_equals_sign(rest) {
+            Some((left, values)) => (left, Some(values.trim_start_matches('='))),
+            None if condition.is_some() => (rest, Some("True")),
+            None if jsonpath.is_some() => (rest, None),
+            None => (rest, Some("")),
+        };
+        if values.is_some_and(|values| values.split(',').any(str::is_empty)) {
+            return Err(format!("{text:?} lacks a value"));
+        }
+        let (left, equals) = left
+            .strip_suffix('!')
+            .map_or((left, true), |left| (left, false));
+        let path = FieldPath::parse(left)?;
+        if (condition.is_some() && path.is_extended()) || (values.is_none() && !equals) {
+            return Err(format!("{text:?} is no condition and no field test"));
+        }
+        Ok(Self {
+            subject: condition.map_or(Subject::Field(path), |_| {
+                Subject::Condition(left.to_owned())
+            }),
+            equals,
+            values: values.map(str::to_owned),
+        })
+    }
+
+    pub(super) fn is_extended(&self) -> bool {
+        self.values.is_none() || matches!(&self.subject, Subject::Field(path) if path.is_extended())
+    }
+
+    /// Finds a `!=` whose value is really an expression or a pattern. No object has that value, so every object would pass.
+    pub(super) fn mistake(&self) -> Option<String> {
+        let values = self.values.as_deref().filter(|_| !self.equals)?;
+        let hint = if ["||", "&&", "==", "!="]
+            .iter()
+            .any(|operator| values.contains(operator))
+        {
+            "expressions are not supported. Select the objects with --where, as in \
+             'volumes.longhorn.io --where .status.state=attached .status.robustness=healthy'"
+                .to_owned()
+        } else if values.contains(['|', ';']) {
+            format!(
+                "separate values with commas: !={}",
+                values.replace(['|', ';'], ",")
+            )
+        } else if values.contains(['*', '(', '[', '{']) || values.starts_with(['~', '^']) {
+            "patterns are not supported. List the values, separated by commas".to_owned()
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{values:?} would be compared as one value, which leaves the gate always open: {hint}"
+        ))
+    }
+
+    /// Tests an object. The error continues a sentence that starts with the object's name.
+    pub(super) fn test(&self, object: &Value) -> Result<Found, String> {
+        let (subject, found) = match &self.subject {
+            Subject::Field(path) => (path.to_string(), path.select(object)),
+            Subject::Condition(kind) => (
+                format!("condition {kind}"),
+                Vec::from_iter(condition(object, kind)?),
+            ),
+        };
+        let (value, accepted) = match (found.as_slice(), &self.values) {
+            ([], _) => return Err(format!(" has no {subject}")),
+            (_, None) => {
+                return Ok(Found {
+                    passes: true,
+                    text: format!("{subject} is set"),
+                });
+            }
+            ([value], Some(accepted)) => (scalar(value), accepted),
+            (_, Some(accepted)) => (None, accepted),
+        };
+        let value = value.ok_or_else(|| format!(": {subject} is no single value"))?;
+        // The whole text counts too, for a value that contains a comma.
+        let mut accepted = accepted.split(',').chain([accepted.as_str()]);
+        let listed = accepted.any(|one| one.trim().eq_ignore_ascii_case(&value));
+        let shown: String = value.chars().take(QUOTED).collect();
+        Ok(Found {
+            passes: listed == self.equals,
+            text: format!("{subject} is {shown:?}"),
+        })
+    }
+}
+
+/// Splits at the first `=` that is not inside a JSONPath filter.
+fn split_at_equals_sign(text: &str) -> Option<(&str, &str)> {
+    let mut in_brackets = false;
+    text.split_once(|c: char| {
+        in_brackets = c == '[' || (in_brackets && c != ']');
+        c == '=' && !in_brackets
+    })
+}
+
+/// Returns a condition's status. As for `kubectl wait`, a status for an earlier generation of the object does not count.
+fn condition<'a>(object: &'a Value, kind: &str) -> Result<Option<&'a Value>, String> {
+    let status = &object["status"];
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    let has_type = |one: &&Value| {
+        one["type"]
+            .as_str()
+            .is_some_and(|is| is.eq_ignore_ascii_case(kind))
+    };
+    let Some(condition) = conditions.find(has_type) else {
+        return Ok(None);
+    };
+    let observed = condition["observedGeneration"]
+        .as_i64()
+        .or(status["observedGeneration"].as_i64());
+    match observed.zip(object["metadata"]["generation"].as_i64()) {
+        Some((observed, current)) if observed < current => Err(format!(
+            ": condition {kind} is about generation {observed}, not {current}"
+        )),
+        _ => Ok(Some(&condition["status"]).filter(|status| !status.is_null())),
+    }
+}

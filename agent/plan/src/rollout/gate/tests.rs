@@ -1,0 +1,256 @@
+use serde_json::json;
+
+use super::*;
+
+#[test]
+fn it_is_read_as_kubectl_reads_it() {
+    let short: Gate =
+        "CephCluster.ceph.rook.io/main -n rook -l a=b,c!=d .status.ceph.health=HEALTH_OK"
+            .parse()
+            .unwrap();
+    let parts = |gate: &Gate| {
+        [&gate.group, &gate.name, &gate.namespace, &gate.selector].map(|part| part.clone().unwrap())
+    };
+    assert_eq!(parts(&short), ["ceph.rook.io", "main", "rook", "a=b,c!=d"]);
+    let long = "--for=jsonpath='{.status.ceph.health}'=HEALTH_OK --namespace=rook cephcluster.ceph.rook.io main --selector a=b,c!=d";
+    let long: Gate = long.parse().unwrap();
+    assert_eq!(
+        Gate {
+            text: short.text.clone(),
+            ..long
+        },
+        short
+    );
+}
+
+#[test]
+fn what_is_missing_opens_no_gate() {
+    let volume = json!({
+        "metadata": { "name": "pvc-1" },
+        "status": { "robustness": "degraded", "copies": 2, "conditions": [{ "type": "Scheduled", "status": "True" }] },
+    });
+    for (test, fails) in [
+        (
+            ".status.robustness=healthy,unknown",
+            Some("volumes/pvc-1: .status.robustness is \"degraded\""),
+        ),
+        (
+            ".status.robustness!=degraded,faulted",
+            Some("volumes/pvc-1: .status.robustness is \"degraded\""),
+        ),
+        (".status.robustness!=faulted", None),
+        (
+            ".status.robustnes!=faulted",
+            Some("volumes/pvc-1 has no .status.robustnes"),
+        ),
+        (
+            ".status!=faulted",
+            Some("volumes/pvc-1: .status is no single value"),
+        ),
+        ("status.copies==2", None),
+        ("condition=scheduled", None),
+        (
+            "condition=Scheduled=false",
+            Some("volumes/pvc-1: condition Scheduled is \"True\""),
+        ),
+        (
+            "condition=Ready=False",
+            Some("volumes/pvc-1 has no condition Ready"),
+        ),
+    ] {
+        let reason = match state(&format!("volumes {test}"), std::slice::from_ref(&volume)) {
+            GateState::Closed(reason) => Some(reason),
+            _ => None,
+        };
+        assert_eq!(reason.as_deref(), fails, "{test}");
+    }
+}
+
+#[test]
+fn what_is_wrong_with_a_gate_is_named() {
+    for (text, why) in [
+        ("", "one resource"),
+        ("volumes", "what has to hold"),
+        ("volumes .a=b .c=d", "second time"),
+        ("volumes .a=b -n", "lacks its value"),
+        ("volumes .a=b --timeout=5m", "none of"),
+        ("volumes .a=", "lacks a value"),
+        ("volumes --for=.a", "lacks a value"),
+        ("volumes .a[1:2].b=c", "is no field"),
+        ("volumes .a..b=c", "is no field"),
+        ("volumes --none=false .a=b", "none of"),
+        ("volumes -n ../x .a=b", "no name"),
+        ("volumes/ .a=b", "no name"),
+        ("Secrets/key .data.key=x", "Secrets"),
+    ] {
+        let told = text.parse::<Gate>().unwrap_err();
+        assert!(told.contains(why), "{text}: {told}");
+    }
+}
+
+fn state(gate: &str, objects: &[Value]) -> GateState {
+    let (gate, mut tally): (Gate, _) = (gate.parse().unwrap(), GateTally::default());
+    assert_eq!(
+        gate.to_string().parse().as_ref(),
+        Ok(&gate),
+        "a stored gate is read the same way"
+    );
+    for object in objects {
+        gate.count(object, &mut tally);
+    }
+    gate.state(tally)
+}
+
+fn is_open(gate: &str, objects: &[Value]) -> bool {
+    matches!(state(gate, objects), GateState::Open(_))
+}
+
+fn with_status(status: Value) -> Value {
+    json!({"metadata": {"name": "x", "generation": 2, "labels": {"app.kubernetes.io/name": "pg"}}, "status": status})
+}
+
+#[test]
+fn a_quoted_value_is_one_value() {
+    let phase = |phase| [with_status(json!({ "phase": phase }))];
+    for gate in [
+        "cluster/pg -n db --for=jsonpath='{.status.phase}'='Cluster in healthy state'",
+        "clusters.postgresql.cnpg.io .status.phase=\"Cluster in healthy state\"",
+    ] {
+        assert!(is_open(gate, &phase("Cluster in healthy state")), "{gate}");
+        assert!(!is_open(gate, &phase("Cluster")), "{gate}");
+    }
+    assert!(is_open(
+        "c .status.phase='Up, in sync'",
+        &phase("Up, in sync")
+    ));
+    assert!(!is_open(
+        "c .status.phase!='degraded, faulted'",
+        &phase("faulted")
+    ));
+}
+
+#[test]
+fn kubectls_jsonpath_forms_are_evaluated() {
+    let conditions =
+        json!([{"type": "Ready", "status": "True"}, {"type": "Synced", "status": "False"}]);
+    let object = [with_status(json!({ "conditions": conditions }))];
+    for (test, open) in [
+        (
+            r#"'{.status.conditions[?(@.type=="Ready")].status}'=True"#,
+            true,
+        ),
+        (
+            r#"'{.status.conditions[?(@.type == "Synced")].status}=True'"#,
+            false,
+        ),
+        (
+            r#"'{.status.conditions[?(@.type=="Redy")].status}'!=False"#,
+            false,
+        ),
+        ("'{.status.conditions[0].status}'=True", true),
+        ("'{.status.conditions[-1].status}'=True", false),
+        ("'{.status.conditions[-3].status}'=True", false),
+        ("'{.status.conditions[*].status}'=True", false),
+        (r"'{.metadata.labels.app\.kubernetes\.io/name}'=pg", true),
+        ("'{.status.conditions}'", true),
+        ("'{.status.loadBalancer.ingress}'", false),
+    ] {
+        assert_eq!(
+            is_open(&format!("x --for=jsonpath={test}"), &object),
+            open,
+            "{test}"
+        );
+    }
+}
+
+#[test]
+fn a_condition_of_an_earlier_generation_does_not_count() {
+    let ready =
+        |observed: u8| json!([{"type": "Ready", "status": "True", "observedGeneration": observed}]);
+    let stale_status =
+        json!({"observedGeneration": 1, "conditions": [{"type": "Ready", "status": "True"}]});
+    assert!(is_open(
+        "x condition=Ready",
+        &[with_status(json!({"conditions": ready(2)}))]
+    ));
+    assert!(!is_open(
+        "x condition=Ready",
+        &[with_status(json!({"conditions": ready(1)}))]
+    ));
+    assert!(!is_open("x condition=Ready", &[with_status(stale_status)]));
+}
+
+#[test]
+fn a_filter_selects_objects_and_a_typo_in_it_keeps_the_gate_closed() {
+    let volume = |state, robustness| with_status(json!({"state": state, "robustness": robustness}));
+    let healthy = [volume("attached", "healthy"), volume("detached", "unknown")];
+    let gate = "volumes --where .status.state=attached .status.robustness=healthy";
+    assert_eq!(
+        state(gate, &healthy),
+        GateState::Open("objects checked: 1; .status.robustness is \"healthy\"".to_owned())
+    );
+    assert!(!is_open(gate, &[volume("attached", "degraded")]));
+    assert!(!is_open(&gate.replace("state=", "stat="), &healthy));
+    assert_eq!(
+        state(&gate.replace("attached", "atached"), &healthy),
+        GateState::NoObjects
+    );
+}
+
+#[test]
+fn only_a_none_gate_is_open_without_objects() {
+    let pod = |phase| [with_status(json!({ "phase": phase }))];
+    let gate = "pods -l job=backup --none .status.phase=Running";
+    assert!(is_open(gate, &[]) && is_open(gate, &pod("Succeeded")));
+    assert!(!is_open(gate, &pod("Running")));
+    assert!(!is_open(&gate.replace("phase", "phaze"), &pod("Succeeded")));
+    assert_eq!(
+        state("pods .status.phase!=Running", &[]),
+        GateState::NoObjects
+    );
+    assert!(is_open("pod/x --for=delete", &[]) && !is_open("pod/x --for=delete", &pod("Running")));
+    assert!(!is_open("pod/x --for=create", &[]) && is_open("pod/x --for=create", &pod("Running")));
+}
+
+#[test]
+fn a_negation_that_can_never_match_is_a_mistake_but_stays_readable() {
+    for (test, hint) in [
+        (
+            r#"status.state!="attached"||status.robustness=="healthy""#,
+            "--where",
+        ),
+        (".status.robustness!=degraded|faulted", "!=degraded,faulted"),
+        (".status.robustness!=degr*", "patterns"),
+        (".status.robustness!=~degraded", "patterns"),
+    ] {
+        let gate: Gate = format!("volumes.longhorn.io {test}").parse().unwrap();
+        assert!(gate.mistake().unwrap().contains(hint), "{test}");
+    }
+    assert_eq!(
+        "v .a!=degraded,faulted".parse::<Gate>().unwrap().mistake(),
+        None
+    );
+}
+
+#[test]
+fn only_syntax_that_older_agents_cannot_read_is_extended() {
+    for (text, extended) in [
+        ("volumes -n a -l b=c .status.x!=d,e", false),
+        ("volumes --for=jsonpath='{.status.x}'=\"d\"", false),
+        ("'volumes condition=Ready'", false),
+        ("volumes .x=it's", false),
+        ("volumes .x='a b'", true),
+        ("volumes .x[0]=a", true),
+        ("volumes --where .x=a .y=b", true),
+        ("volumes --none .x=a", true),
+        ("volumes --field-selector a=b .x=a", true),
+        ("volumes --for=create", true),
+        ("volumes --for=jsonpath={.x}", true),
+    ] {
+        assert_eq!(
+            text.parse::<Gate>().unwrap().is_extended(),
+            extended,
+            "{text}"
+        );
+    }
+}
