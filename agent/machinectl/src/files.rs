@@ -250,7 +250,10 @@ pub fn folder(path: &Path, access: Access) -> Result<(), Failure> {
 /// Writes to standard output; a reader that went away (`| head`) is no failure.
 pub fn print(text: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+    match out
+        .write_all(printable(text).as_bytes())
+        .and_then(|()| out.flush())
+    {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(Failure::failed(
             format!("write to standard output: {}", plain(&error)),
         )),
@@ -260,7 +263,24 @@ pub fn print(text: &str) -> Result<(), Failure> {
 
 /// Tells people something, on standard error. Nobody reading, or no room there, ends no work.
 pub fn tell(text: std::fmt::Arguments<'_>) {
-    let _ = writeln!(std::io::stderr(), "{}", crate::name::told(text.to_string()));
+    let _ = writeln!(
+        std::io::stderr(),
+        "{}",
+        printable(&crate::name::told(text.to_string()))
+    );
+}
+
+/// Replaces control characters other than tabs and line ends. Text from machines, clusters and files must not drive the terminal.
+fn printable(text: &str) -> String {
+    let harmless = |(at, c): (usize, char)| {
+        let layout = matches!(c, '\t' | '\n') || text[at..].starts_with("\r\n");
+        if c.is_control() && !layout {
+            char::REPLACEMENT_CHARACTER
+        } else {
+            c
+        }
+    };
+    text.char_indices().map(harmless).collect()
 }
 
 /// [`files::tell`](crate::files::tell) with a format.

@@ -254,6 +254,18 @@ fn dry_runs_name_the_pods_that_lose_data_and_change_nothing() {
 }
 
 #[test]
+fn control_characters_from_machines_and_files_do_not_reach_the_terminal() {
+    let desk = Desk::new(&[Mood::Well]);
+    let (_, out, _) = desk.run(&["reboot", "--dry-run"]);
+    assert!(out.contains("default/web\u{fffd}[2J\u{fffd}x\n"), "{out:?}");
+    let (_, _, err) = desk.run(&["upgrade", "missing\u{1b}[2J"]);
+    assert!(
+        err.contains("missing") && !err.contains('\u{1b}'),
+        "{err:?}"
+    );
+}
+
+#[test]
 fn a_drain_timeout_that_overrides_budgets_prints_a_warning() {
     let desk = Desk::new(&[Mood::Well]);
     let warns = |flags: &[&str]| {

@@ -832,7 +832,10 @@ impl MachineService for Fake {
     }
     async fn preview_drain(&self, _: Request<PreviewDrainRequest>) -> Answer<PreviewDrainResponse> {
         answer(PreviewDrainResponse {
-            pods: vec!["default/cache".to_owned(), "default/web".to_owned()],
+            pods: vec![
+                "default/cache".to_owned(),
+                "default/web\u{1b}[2J\r".to_owned() + "x",
+            ],
             warnings: vec!["pods that lose their emptyDir data: default/cache".to_owned()],
         })
     }
