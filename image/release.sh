@@ -9,6 +9,10 @@ here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
 out=$1 version=${MACHINED_VERSION:-0.0.0}
 [ "$version" != 0.0.0 ] || die "a release has a version, greater than the last one's: MACHINED_VERSION=1.2.3"
+for bound in "${RELEASE_FLOOR:-0.0.0}" "${RELEASE_FROM:-0.0.0}"; do
+    [[ $bound =~ ^[0-9]+(\.[0-9]+){2}$ ]] && printf '%s\n' "$bound" "$version" | sort -CV ||
+        die "RELEASE_FLOOR and RELEASE_FROM have to be versions no higher than $version, and one of them is $bound"
+done
 need_packages fdisk mtools jq openssl
 image=$("$here/build.sh")
 keys=$("$here/release-keys.sh")

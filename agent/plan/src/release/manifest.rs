@@ -155,6 +155,13 @@ impl Manifest {
                 self.architecture
             ));
         }
+        // A machine that kept such a release would refuse every later one below that floor.
+        if self.floor > self.version {
+            return Err(format!(
+                "its version floor {} is above its own version {}",
+                self.floor, self.version
+            ));
+        }
         for part in &self.parts {
             let hexadecimal = |text: &str| {
                 text.bytes()
@@ -306,6 +313,7 @@ pub(super) mod tests {
             ("/product", json!("other"), "release of other"),
             ("/architecture", json!("arm64"), "for arm64"),
             ("/version", json!("d025f1"), "three numbers"),
+            ("/floor", json!("12.0.0"), "above its own version"),
             ("/parts/0/sha256", json!("0a"), "no digest"),
             ("/parts/0/bytes", json!(0), "no length"),
             ("/parts/0/name", json!("../usr"), "no name"),
