@@ -33,15 +33,37 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["time", "date"], "machinectl status tells of a clock that is wrong"),
     (&["top", "watch"], "machinectl dashboard"),
     (&["update"], "machinectl upgrade RELEASE"),
-    (&["upgrade-k8s"], "cluster.kubernetesVersion in each machine's config, with an image that has that version"),
+    (&["upgrade-k8s"], "machinectl rollout start --kubernetes v1.37 upgrades to a minor version; patch versions come with OS releases"),
     (&["use-context", "use"], "machinectl context use NAME"),
 ];
+
+/// A command, a flag that `talosctl` has for it, and the equivalent here.
+#[rustfmt::skip]
+const FLAGS: &[(&str, &str, &str)] = &[
+    ("upgrade", "--image", "a release is a signed file, not a container image: machinectl upgrade FILE"),
+    ("reset", "--graceful", "a reset drains the node and leaves etcd by default; --force skips both"),
+    ("reset", "--user-disks-to-wipe", "--disk SERIAL wipes another disk; --dry-run lists the disks with their serial numbers"),
+    ("reset", "--system-labels-to-wipe", "--wipe state, or --wipe state,etcd"),
+    ("reset", "--wipe-mode", "--wipe state, --wipe state,etcd or --wipe everything"),
+    ("reset", "--reboot", "a machine always reboots after a reset: leave the flag out"),
+];
+
+fn talosctl_flag(error: &clap::Error, words: &[String]) -> Option<Failure> {
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg) else {
+        return None;
+    };
+    let (command, flag, next) = FLAGS
+        .iter()
+        .find(|(command, flag, _)| typed == flag && words.iter().any(|word| word == command))?;
+    Some(Failure::usage(format!("{command} has no option {flag}")).next(*next))
+}
 
 /// What to say of a command that there is none of, where it is known from elsewhere.
 #[must_use]
 pub fn known(error: &clap::Error, mut words: impl Iterator<Item = String>) -> Option<Failure> {
     if error.kind() == ErrorKind::UnknownArgument {
-        return gen_config(&words.collect::<Vec<_>>());
+        let words: Vec<_> = words.collect();
+        return talosctl_flag(error, &words).or_else(|| gen_config(&words));
     }
     if error.kind() != ErrorKind::InvalidSubcommand {
         return None;
@@ -93,6 +115,22 @@ mod tests {
         let words = || line.split(' ').map(str::to_owned);
         let error = Cli::try_parse_from(words()).err()?;
         known(&error, words().skip(1)).map(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn talosctls_upgrade_and_reset_point_to_the_equivalent() {
+        for (line, hint) in [
+            ("upgrade-k8s --to 1.37.3", "rollout start --kubernetes"),
+            (
+                "upgrade --image registry.example/installer:v1.13.0",
+                "signed file",
+            ),
+            ("reset --graceful=false", "--force"),
+            ("reset --user-disks-to-wipe /dev/sdb", "--disk SERIAL"),
+        ] {
+            let answer = said(&format!("machinectl {line}")).unwrap();
+            assert!(answer.contains(hint), "{line}: {answer}");
+        }
     }
 
     #[test]
