@@ -134,6 +134,7 @@ assemble() {
     sed "s/@VERSION@/$version/; s/@BUILD@/$key/" "$here/tree/usr/lib/os-release" >"$root/usr/lib/os-release"
     printf 'MACHINED_KUBERNETES="%s"\nMACHINED_ETCD="%s"\n' "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")" \
         >>"$root/usr/lib/os-release"
+    printf 'MACHINED_RELEASE_FLOOR=%s\nMACHINED_KEYS_SERIAL=%s\n' "$floor" "$serial" >>"$root/usr/lib/os-release"
     [ -z "$older" ] || older_minors "$root"
     install -m 644 "$release_keys/root.pem" "$root/usr/share/machined/release-roots.pem"
     "$here/embedded/image.sh" "$root/usr/share/machined/embedded.tar"
@@ -207,8 +208,10 @@ if [ ! -d "$base" ] || [ -n "${DEBIAN_TODAY:-}" ]; then build_base "$base_key"; 
 version=${MACHINED_VERSION:-0.0.0}
 [[ $version =~ ^(0|[1-9][0-9]{0,6})(\.(0|[1-9][0-9]{0,6})){2}$ ]] || die "MACHINED_VERSION=$version: a version has three numbers, such as 1.2.0"
 release_keys=$("$here/release-keys.sh")
+floor=$(release_bound RELEASE_FLOOR "$version")
+serial=$(keys_serial "$release_keys")
 # The image has its key in it, so this names no folder of the machine that builds.
-key=$( (echo "$base_key $version"; basename -a "$kubernetes" "$etcd" "$containerd" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
+key=$( (echo "$base_key $version $floor $serial"; basename -a "$kubernetes" "$etcd" "$containerd" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
     awk -F/ '{ print $NF }' <<<"$older"
     cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base/boot/systemd-bootx64.efi" /bin/busybox /sbin/dmsetup
     [ -z "${SECUREBOOT_KEY:-}" ] || sha256sum <"$SECUREBOOT_KEY"

@@ -151,6 +151,23 @@ debian_unpacked() {
     echo "$place"
 }
 
+# release_bound NAME VERSION: prints RELEASE_FLOOR or RELEASE_FROM for an image of this version, and fails if the value is invalid.
+release_bound() {
+    local bound=${!1:-$(sed -n "s/^$1=//p" "$(dirname "${BASH_SOURCE[0]}")/release-bounds.conf")}
+    [ "$2" != 0.0.0 ] || bound=0.0.0 # a development build
+    [[ $bound =~ ^[0-9]+(\.[0-9]+){2}$ ]] && printf '%s\n' "$bound" "$2" | sort -CV ||
+        die "$1=$bound: it has to be a version no higher than $2 (image/release-bounds.conf)"
+    echo "$bound"
+}
+
+# keys_serial FOLDER: prints the serial number of the folder's keys.pem, or 0 if the file has none.
+keys_serial() {
+    local serial
+    serial=$(sed -n '/^Serial:/{s/^Serial:[[:space:]]*//; s/[[:space:]]*$//; s/^$/empty/; p; q}' "$1/keys.pem")
+    [[ ${serial:=0} =~ ^[0-9]{1,9}$ ]] || die "$1/keys.pem: the serial number has to be a number of at most nine digits, and is $serial"
+    echo "$serial"
+}
+
 # short_hash: sixteen hex digits for what is on stdin.
 short_hash() { sha256sum | cut -c1-16; }
 

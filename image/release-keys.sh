@@ -6,6 +6,8 @@
 #   root.pem     its public half: every image has it, and believes what it vouches for
 #   release.key  signs releases
 #   keys.pem     the public halves of all release keys that are in use, and keys.sig, the root's signature of that file
+#
+# docs/operations/release-keys.md describes how to create the keys, and how to revoke one.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
@@ -13,6 +15,7 @@ keys=${RELEASE_KEYS:-$cache_root/release-keys}
 if [ ! -e "$keys/keys.sig" ]; then
     [ -z "${RELEASE_KEYS:-}" ] || die "$keys lacks keys.sig: $0 says what belongs there"
     need_packages openssl
+    log "creating throwaway release keys in $keys; machines that were installed with other keys refuse releases that these sign"
     mkdir -p "$cache_root"
     work=$(mktemp -d "$cache_root/.release-keys.XXXXXX")
     trap 'rm -rf "$work"' EXIT

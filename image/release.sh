@@ -1,6 +1,6 @@
 #!/bin/bash
 # release.sh FILE: puts an image (build.sh, with its variables) into one signed file, by which installed machines go over to it.
-# RELEASE_FROM names the oldest version that can, RELEASE_FLOOR the one below which nobody goes back once this one is kept.
+# release-bounds.conf sets the oldest version that can upgrade to it, and the version floor.
 #
 # A tar archive: manifest.json and its signatures, the keys in use and a root's signatures of them (release-keys.sh), then what the
 # manifest says: /usr, its hash tree, and the kernel image. agent/plan/src/release/manifest.rs reads it.
@@ -9,10 +9,8 @@ here=$(dirname "$(readlink -f "$0")")
 . "$here/lib.sh"
 out=$1 version=${MACHINED_VERSION:-0.0.0}
 [ "$version" != 0.0.0 ] || die "a release has a version, greater than the last one's: MACHINED_VERSION=1.2.3"
-for bound in "${RELEASE_FLOOR:-0.0.0}" "${RELEASE_FROM:-0.0.0}"; do
-    [[ $bound =~ ^[0-9]+(\.[0-9]+){2}$ ]] && printf '%s\n' "$bound" "$version" | sort -CV ||
-        die "RELEASE_FLOOR and RELEASE_FROM have to be versions no higher than $version, and one of them is $bound"
-done
+floor=$(release_bound RELEASE_FLOOR "$version")
+from=$(release_bound RELEASE_FROM "$version")
 need_packages fdisk mtools jq openssl
 image=$("$here/build.sh")
 keys=$("$here/release-keys.sh")
@@ -46,7 +44,7 @@ file=EFI/machined/$version.efi
     described usr "$(partition usr-)"
     described usr-verity "$(partition usr-verity-)"
     described kernel.efi "$(jq -n --arg file "$file" '{$file}')"
-} | jq -s --arg version "$version" --arg floor "${RELEASE_FLOOR:-0.0.0}" --arg from "${RELEASE_FROM:-0.0.0}" --arg image "$file" \
+} | jq -s --arg version "$version" --arg floor "$floor" --arg from "$from" --arg image "$file" \
     --arg kubernetes "$(sed -n 's/^kubernetes //p' "$image/manifest")" --arg etcd "$(sed -n 's/^etcd //p' "$image/manifest")" \
     --argjson olderKubernetes "$(older kubernetes)" --argjson olderEtcd "$(older etcd)" --arg arguments "console=tty0 $(cat "$image/cmdline")" \
     '{format: 1, product: "machined", architecture: "x86-64", $version, $floor, $from, $kubernetes, $etcd, $olderKubernetes, $olderEtcd,

@@ -26,7 +26,9 @@ openssl pkeyutl -verify -rawin -pubin -inkey "$keys/root.pem" -in "$keys/keys.pe
     die "$keys: keys.sig is not root.pem's signature of keys.pem"
 [ "$(openssl pkey -in "$keys/release.key" -pubout)" = "$(openssl pkey -pubin -in "$keys/keys.pem")" ] ||
     die "$keys: put the public half of release.key first in keys.pem, where openssl looks for it, and sign that anew"
-[ -n "${RELEASE_KEYS:-}" ] || log "signing with this workstation's own keys; RELEASE_KEYS names those that others trust"
+throwaway=
+[ -n "${RELEASE_KEYS:-}" ] || throwaway="This build is signed by a throwaway key. Set RELEASE_KEYS for a release that others install."
+[ -z "$throwaway" ] || log "$throwaway"
 
 mkdir -p "$(dirname "$folder")"
 exec 8>"$folder.lock"
@@ -53,10 +55,13 @@ python3 -B "$here/sbom" "$image" "$out" "$version" "$cache_root/licenses"
 section() { awk -v want="$1" '/^## / { on = $2 == want; next } on' CHANGELOG.md | sed -E 's/\[([^]]*)\]\(([^):]*)\)/\1: \2/g'; }
 notes=$(section "$version")
 printf '# machined %s\n%s\n' "$version" "${notes:-$(section Unreleased)}" >"$out/RELEASE_NOTES.md"
+[ -z "$throwaway" ] || sed -i "1a\\\\n**$throwaway**" "$out/RELEASE_NOTES.md"
 
 # What has a say in the bytes besides the commit, the keys, and what the bill of materials lists.
 {
     echo "commit $(git describe --always --abbrev=40 --dirty --exclude='*' 2>/dev/null || echo unknown)"
+    echo "root-key sha256:$(openssl pkey -pubin -in "$keys/root.pem" -outform DER | sha256sum | cut -d' ' -f1)${throwaway:+ (throwaway key)}"
+    echo "keys-serial $(keys_serial "$keys")"
     rustc -V
     go version
     dpkg-query -W -f '${Package} ${Version}\n' binutils cpio cryptsetup-bin dosfstools dpkg erofs-utils fdisk gcc gzip kmod libc-bin libc6-dev \

@@ -7,6 +7,7 @@ mod slot;
 mod write;
 
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use anyhow::{Context, ensure};
 use machine_plan::minors::Has;
@@ -83,12 +84,14 @@ pub struct System {
     pub folder: PathBuf,
     /// Whose releases are believed: PEM.
     pub roots: PathBuf,
+    /// The serial number of the key list that this image was built with. Older lists are revoked.
+    pub min_keys_serial: u32,
 }
 
 impl System {
     /// As it is now.
     pub fn look() -> Self {
-        let running = running();
+        let (running, os_release) = (running(), os_release());
         let trial = Record::last().map(|record| record.seen_by(running, trial::is_one()));
         let free = rustix::fs::statvfs(STATE)
             .map_or(0, |room| room.f_bavail.saturating_mul(room.f_frsize));
@@ -103,13 +106,14 @@ impl System {
             other_has: ready
                 .filter(|ready| Some(ready.version) == other)
                 .map(|ready| ready.has()),
-            floor: trial.as_ref().map(Record::floor).unwrap_or_default(),
+            floor: floor(trial.as_ref(), &os_release),
             own_disk: firmware::variable(esp::PARTITION).is_some(),
             trial,
             on_trial: trial::goes_on(),
             free,
             folder: PathBuf::from(FOLDER),
             roots: PathBuf::from(ROOTS),
+            min_keys_serial: setting(&os_release, "MACHINED_KEYS_SERIAL"),
         }
     }
 
@@ -155,13 +159,26 @@ pub struct Order {
 
 /// The version that runs.
 pub fn running() -> Version {
-    let text = std::fs::read_to_string("/usr/lib/os-release").unwrap_or_default();
-    let version = text
-        .lines()
-        .find_map(|line| line.strip_prefix("IMAGE_VERSION="));
-    version
-        .and_then(|version| version.trim_matches('"').parse().ok())
+    setting(&os_release(), "IMAGE_VERSION")
+}
+
+fn os_release() -> String {
+    std::fs::read_to_string("/usr/lib/os-release").unwrap_or_default()
+}
+
+/// Returns a value from os-release, or the default if an older image lacks it.
+fn setting<T: FromStr + Default>(os_release: &str, name: &str) -> T {
+    let mut lines = os_release.lines();
+    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    value
+        .and_then(|value| value.trim_matches('"').parse().ok())
         .unwrap_or_default()
+}
+
+/// The lowest version that this machine installs. The image's own floor also covers machines that were never upgraded.
+fn floor(trial: Option<&Record>, os_release: &str) -> Version {
+    let stored = trial.map(Record::floor).unwrap_or_default();
+    stored.max(setting(os_release, "MACHINED_RELEASE_FLOOR"))
 }
 
 /// The version beside it, by the names of partitions.
@@ -326,6 +343,19 @@ fn take_back(root: &Path, running: Version) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_floor_is_the_higher_of_the_images_and_the_stored_one() {
+        let image = "IMAGE_VERSION=1.3.0\nMACHINED_RELEASE_FLOOR=1.1.0\n";
+        let stored = |floor: &str| Record {
+            floor: floor.parse().unwrap(),
+            ..Record::default()
+        };
+        assert_eq!(floor(None, image).to_string(), "1.1.0");
+        assert_eq!(floor(Some(&stored("1.0.0")), image).to_string(), "1.1.0");
+        assert_eq!(floor(Some(&stored("1.2.0")), image).to_string(), "1.2.0");
+        assert_eq!(floor(None, "IMAGE_VERSION=1.3.0\n"), Version::default());
+    }
 
     #[test]
     fn an_upgrade_that_was_called_off_is_neither_on_trial_nor_a_failure() {

@@ -70,11 +70,18 @@ impl PublicKeys {
 }
 
 impl Signed {
-    /// The message, if one of the roots vouches for who has signed it, or one of the user's own keys has.
+    /// Returns the message if one of the user's `own` keys signed it, or a key in a list that one of the `roots` signed.
+    ///
+    /// A list with a serial number below `min_serial` has been replaced, which revokes its keys.
     ///
     /// # Errors
-    /// In words: nobody does, or the keys cannot be read.
-    pub fn by(&self, roots: &PublicKeys, own: &PublicKeys) -> Result<&[u8], PkiError> {
+    /// No trusted key signed the message, or the list cannot be read.
+    pub fn by(
+        &self,
+        roots: &PublicKeys,
+        min_serial: u32,
+        own: &PublicKeys,
+    ) -> Result<&[u8], PkiError> {
         let refused = |problem: &str| PkiError::Signature {
             problem: problem.to_owned(),
         };
@@ -86,6 +93,14 @@ impl Signed {
                 "no root that this machine knows has signed its keys",
             ));
         }
+        let serial = serial(&self.keys)
+            .ok_or_else(|| refused("the serial number of its key list is not a number"))?;
+        if serial < min_serial {
+            return Err(refused(&format!(
+                "its key list has serial number {serial} and was revoked: this machine requires {min_serial} or higher. \
+                 Use a copy of the release that is signed with a current key"
+            )));
+        }
         match PublicKeys::read(&self.keys)?.have_signed(&self.message, &self.signatures) {
             true => Ok(&self.message),
             false => Err(refused(
@@ -93,6 +108,13 @@ impl Signed {
             )),
         }
     }
+}
+
+/// Reads the line `Serial: N` of a key list. A list without that line counts as 0.
+fn serial(keys: &[u8]) -> Option<u32> {
+    let text = String::from_utf8_lossy(keys);
+    let number = text.lines().find_map(|line| line.strip_prefix("Serial:"));
+    number.map_or(Some(0), |number| number.trim().parse().ok())
 }
 
 #[cfg(test)]
@@ -113,6 +135,34 @@ mod tests {
     }
 
     #[test]
+    fn a_key_list_with_a_lower_serial_number_is_revoked() {
+        let ((root, root_pem), (key, key_pem)) = (pair(1), pair(2));
+        let roots = PublicKeys::read(&root_pem).unwrap();
+        for (header, min_serial, accepted) in [
+            ("", 0, true),
+            ("", 1, false),
+            ("Serial: 1\n", 2, false),
+            ("Serial: 2\r\n", 2, true),
+            ("Serial: 10\n", 2, true),
+            ("Serial: two\n", 0, false),
+        ] {
+            let keys = [header.as_bytes(), &key_pem].concat();
+            let signed = Signed {
+                message: b"manifest".to_vec(),
+                signatures: key.sign(b"manifest").as_ref().to_vec(),
+                keys_signatures: root.sign(&keys).as_ref().to_vec(),
+                keys,
+            };
+            let result = signed.by(&roots, min_serial, &PublicKeys::default());
+            assert_eq!(
+                result.is_ok(),
+                accepted,
+                "{header:?} {min_serial}: {result:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_release_is_believed_when_a_root_vouches_for_its_key() {
         let ((root, root_pem), (key, key_pem), (next, next_pem)) = (pair(1), pair(2), pair(3));
         let (roots, none) = (PublicKeys::read(&root_pem).unwrap(), PublicKeys::default());
@@ -123,7 +173,7 @@ mod tests {
             keys_signatures: root.sign(&keys).as_ref().to_vec(),
             keys,
         };
-        assert_eq!(good.by(&roots, &none).unwrap(), b"manifest");
+        assert_eq!(good.by(&roots, 0, &none).unwrap(), b"manifest");
         // By the next key too, so that those machines take it that know one of the two.
         let both = [
             root.sign(b"other").as_ref(),
@@ -135,7 +185,7 @@ mod tests {
                 signatures: both,
                 ..good.clone()
             }
-            .by(&roots, &none)
+            .by(&roots, 0, &none)
             .is_ok()
         );
 
@@ -147,11 +197,11 @@ mod tests {
             ..good.clone()
         };
         let own = PublicKeys::read(&company_pem).unwrap();
-        assert!(added.by(&none, &own).is_ok() && good.by(&none, &own).is_err());
+        assert!(added.by(&none, 0, &own).is_ok() && good.by(&none, 0, &own).is_err());
 
         let stranger = PublicKeys::read(&pair(4).1).unwrap();
         assert!(
-            good.by(&stranger, &none)
+            good.by(&stranger, 0, &none)
                 .unwrap_err()
                 .to_string()
                 .contains("no root")
@@ -172,7 +222,7 @@ mod tests {
         ] {
             assert!(
                 damaged
-                    .by(&roots, &none)
+                    .by(&roots, 0, &none)
                     .unwrap_err()
                     .to_string()
                     .contains("changed after")
@@ -183,7 +233,7 @@ mod tests {
             ..good
         };
         assert!(
-            more.by(&roots, &none).is_err(),
+            more.by(&roots, 0, &none).is_err(),
             "keys that nobody vouches for"
         );
         assert!(PublicKeys::read(b"").is_err());

@@ -144,7 +144,7 @@ impl Machine {
             keys_signatures: wish.keys_signatures,
         };
         let believed = signed
-            .by(&roots, &own)
+            .by(&roots, system.min_keys_serial, &own)
             .map_err(|e| refused(e.to_string()))?;
         let manifest = Manifest::read(believed).map_err(refused)?;
         let pins = self.parts.ledger.pins();

@@ -117,6 +117,11 @@ async fn what_speaks_against_a_release_is_told_and_nothing_is_kept() {
     let parts = vec![Part::Wish(wish(&stranger, "1.2.0")), blob()];
     let refused = prepared(&mut client, parts).await.unwrap_err();
     assert!(refused.message().contains("no root"), "{refused}");
+    served.control.system.lock().unwrap().min_keys_serial = 2;
+    let parts = vec![Part::Wish(wish(&key, "1.2.0")), blob()];
+    let refused = prepared(&mut client, parts).await.unwrap_err();
+    assert!(refused.message().contains("was revoked"), "{refused}");
+    served.control.system.lock().unwrap().min_keys_serial = 0;
 
     {
         let mut system = served.control.system.lock().unwrap();
