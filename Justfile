@@ -1,148 +1,90 @@
-# The only task door: people, the README and CI call the same recipes.
+# The entry point for every task: people, the README and CI call the same recipes.
 
 set shell := ["bash", "-euo", "pipefail", "-c"]
 
 cache := env("XDG_CACHE_HOME", env("HOME") / ".cache") / "machined"
 profile := "image"
+bin := justfile_directory() / "target" / profile
 
-# Behind the machine's own: what `.ci/tool` provides where a program is missing.
+# Programs that `.ci/tool` installs come last, so the host's own take precedence.
 export PATH := env("PATH") + ":" + cache / "tools/bin"
 
-# A story's error is its last lines: a stack under it hides it, in a log that is cut most of all.
+# A backtrace would push a failed test's error out of the end of the log.
 export RUST_LIB_BACKTRACE := "0"
 
-# Lists the recipes.
+[private]
 default:
     @just --list --unsorted
 
-# Boots a machine here, makes it a cluster and shows its node and pods.
-demo: image qemu
+# Boots one VM, bootstraps a cluster on it, and shows the node and its pods.
+[group('try')]
+demo:
+    @.ci/phases.py binaries image qemu demo-cluster
+
+# Boots three control planes and a worker, replaces a lost machine and recovers a lost quorum. Up to an hour without KVM.
+[group('try')]
+demo-ha *args: image qemu
+    image/programs.sh image/demo-ha.sh "{{ cache }}/current-image" {{ quote(bin) }}/machinectl {{ args }}
+
+[private]
+demo-cluster:
     image/programs.sh image/demo.sh "{{ cache }}/current-image" target/{{ profile }}/machinectl
 
-# Three control planes and a worker here; loses and replaces a machine, then the quorum. Half an hour to an hour where machines are emulated.
-demo-ha *args: image qemu
-    image/programs.sh image/demo-ha.sh "{{ cache }}/current-image" target/{{ profile }}/machinectl {{ args }}
+# Everything that needs no VM. Run it before each commit.
+[group('test')]
+check:
+    @.ci/phases.py lint rooms test-binaries binaries unit adapters namespaces
 
-# Everything that must hold: lints, rooms, pure tests, adapters, then stories, on machines made of namespaces and on booted ones.
-test: lint rooms unit adapters namespaces stories
+# `check` and the default booted tests. CI runs this.
+[group('test')]
+test:
+    @.ci/phases.py lint rooms test-binaries binaries unit adapters namespaces test-images booted
 
-# What can be tested without a machine.
-unit: nextest
-    cargo nextest run --workspace --exclude qemu-tests
-    cargo nextest run -p qemu-tests --lib --bins
-    # Examples in comments, where there are any: only to look takes a minute.
-    ! grep -rqE --include='*.rs' '^ *//[/!] ```' agent machined-proto || cargo test --workspace --exclude qemu-tests --doc --quiet
+# Runs an end-to-end suite, or one test of it. Without arguments, lists the suites.
+[group('test')]
+[positional-arguments]
+e2e *SUITE_AND_TEST: setup
+    @.ci/e2e.py "$@"
 
-# The agent's adapters against real programs: systemd, etcd, an API server, kubectl.
-adapters: nextest prometheus
-    # The same packages as `unit` has: others would compile it all once more.
-    image/programs.sh cargo nextest run --workspace --exclude qemu-tests --profile adapters
-
-# What sends copies of etcd's data away, against a server that speaks S3.
-storage: nextest
-    .ci/tool versitygw >/dev/null
-    cargo nextest run -p machined-offsite --profile storage
-
-# The simulated cluster around the planner, for so many schedules. SIM_SEED replays one, SIM_FIRST begins there.
-sim count="100000": nextest
-    SIM_COUNT={{ count }} cargo nextest run -p machine-plan --test sim --no-capture
-
-# Stories on machines made of namespaces: real control planes at this machine's own speed. Needs root.
-namespaces: (spaces "namespaces")
-
-# The longer ones: another key for Kubernetes Secrets on three control planes, a lost cluster that comes back from a copy, joins under kills, rollouts, and the conformance tests that need no pod.
-namespaces-long: suite (spaces "namespaces-long")
-
-[private]
-spaces profiles: binaries nextest
-    MACHINED="$PWD/target/{{ profile }}/machined" MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
-        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile {{ profiles }}
-
-# So many joins of three control planes under random kills and power cuts, a minute each. NETNS_SEED begins with one.
-kills runs="100": binaries nextest
-    MACHINED="$PWD/target/{{ profile }}/machined" MACHINECTL="$PWD/target/{{ profile }}/machinectl" NETNS_RUNS={{ runs }} \
-        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile kills --no-capture
-
-# Stories on booted machines. Logs of a failed one stay where it says.
-stories: (releases "0.0.1") (booted "stories")
-
-# The longer ones: a machine through hard times, a server from a stick to Ready, workers that join, one of them by kubeadm, reset, renewal, a rollout and thirty conformance tests. More than an hour where machines are emulated.
-stories-long: suite registry storage-servers (releases "0.0.1 0.0.2") (booted "stories-long")
-
-# The story of a server whose firmware starts only what is signed: it has its first system from the network, and goes over to another.
-# Both are signed by a key that is made for it.
-stories-secure: binaries qemu nextest
-    .ci/tool virt-firmware >/dev/null
-    MACHINED_BINARY="$PWD/target/{{ profile }}/machined" MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
-        MACHINED_RELEASES="$PWD/target/releases-signed" STORY_LOGS="{{ cache }}/stories" \
-        image/peer/signed.sh "{{ cache }}/secure-boot" bash -c 'qemu-tests/releases.sh "$MACHINED_RELEASES" 0.0.1 && exec "$@"' -- \
-        image/programs.sh cargo nextest run -p qemu-tests --profile stories-secure
-
-# Two stories of three control planes and a worker: losses and an upgrade. Emulated, the upgrade alone takes about two hours.
-stories-ha: (releases "0.0.1") (booted "stories-ha")
-
-# Kubernetes' conformance tests on two booted machines: those that have not passed on this image yet, and of them those whose name has one of the words of FOCUS, as in 'DNS|Subpath'.
-conformance $FOCUS="": suite registry image qemu nextest
-    MACHINED_IMAGE="{{ cache }}/current-image" MACHINED="$PWD/target/{{ profile }}/machined" MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
-        STORY_LOGS="{{ cache }}/stories" CONFORMANCE_RESULTS="{{ cache }}/conformance" \
-        image/programs.sh cargo nextest run -p qemu-tests --profile conformance --no-capture
-
-# The minors before the newest that are supported, on real parts: adapters, machines made of namespaces, and a booted one.
-minors *minors="1.36 1.35":
-    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces stories-minor; done
-
-# Rollouts from Kubernetes 1.35 and etcd 3.6 to the newest: of clusters made of namespaces, and of a booted machine. An hour and a half once those are built.
-crossing: && (booted-older "stories-crossing")
-    OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just spaces namespaces-minors
-
-# The same for three booted control planes and a worker, under requests. Emulated, more than three hours.
-crossing-ha: (booted-older "stories-crossing-ha")
-
-# Its last part alone: four machines begin on the release with Kubernetes 1.35, and are raised under requests. Emulated, two hours.
-raising-ha: binaries qemu nextest
-    MACHINED_IMAGE="$(MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 image/build.sh)" \
-        MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
-        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile stories-raising-ha
-
-[private]
-booted-older stories: binaries qemu nextest
-    MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 \
-        image/release.sh target/releases-minors/0.0.1.release
-    MACHINED_IMAGE="$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.35 ETCD_MINOR=3.6 image/build.sh)" \
-        MACHINED_RELEASES="$PWD/target/releases-minors" MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
-        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile {{ stories }}
-
-[private]
-stories-minor: (booted "stories-minor")
-
-[private]
-releases versions: binaries
-    MACHINED_BINARY=target/{{ profile }}/machined qemu-tests/releases.sh target/releases {{ versions }}
-
-[private]
-booted stories: media qemu nextest
-    MACHINED_IMAGE="{{ cache }}/current-image" MACHINED_RELEASES="$PWD/target/releases" MACHINECTL="$PWD/target/{{ profile }}/machinectl" \
-        STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile {{ stories }}
-
-# Our figures against our peers', as one table; some minutes to half an hour. Parts: ready boot join learner load endpoint balancer agents look secrets sizes.
-bench *parts: release
-    image/bench.sh target/release/machined target/release/machinectl {{ parts }}
-
-# Format and lints.
-lint: setup
+# Checks formatting and lints: Rust, shell, Python and Go.
+[group('parts of check')]
+lint:
+    @.ci/setup lint
+    .ci/lint_scripts.py
+    python3 -B -m unittest discover --start-directory .ci/tests
     cargo fmt --all --check
     cargo clippy --workspace --all-targets --quiet -- -D warnings
 
-# Who may depend on whom.
+# Checks which crates and modules may depend on each other.
+[group('parts of check')]
 rooms:
     .ci/rooms
 
-# What may be built in: licenses, sources and bans of deny.toml. Asks no network but to install itself.
-deny:
-    cargo deny --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-deny </dev/null
-    cargo deny --offline --all-features check bans licenses sources
+# Runs the tests that need no other programs.
+[group('parts of check')]
+unit: nextest
+    cargo nextest run --workspace --exclude qemu-tests
+    cargo nextest run -p qemu-tests --lib --bins
+    # Doc tests run only if there are any, because cargo needs a minute to find none.
+    ! grep -rqE --include='*.rs' '^ *//[/!] ```' agent machined-proto || cargo test --workspace --exclude qemu-tests --doc --quiet
 
-# Any bytes as a document, for some seconds, beginning with the corpus. Needs a nightly compiler.
+# Tests the agent's adapters against real programs: systemd, etcd, kube-apiserver and kubectl.
+[group('parts of check')]
+adapters: nextest prometheus
+    # The same packages as in `unit`: another selection would compile everything again.
+    image/programs.sh cargo nextest run --workspace --exclude qemu-tests --profile adapters
+
+# Tests real agents and control planes in network namespaces. Needs root.
+[group('parts of check')]
+namespaces filter="": (e2e-namespaces filter)
+
+# Runs the planner's cluster simulation for COUNT schedules. SIM_SEED replays one schedule, and SIM_FIRST sets the first.
+[group('more checks')]
+sim count="100000": nextest
+    SIM_COUNT={{ count }} cargo nextest run -p machine-plan --test sim --no-capture
+
+# Fuzzes the config reader, starting from the test documents. Needs a nightly compiler.
+[group('more checks')]
 fuzz seconds="300":
     cargo fuzz --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-fuzz </dev/null
     mkdir -p target/fuzz-corpus
@@ -150,86 +92,234 @@ fuzz seconds="300":
     cargo +nightly fuzz run --fuzz-dir agent/config/fuzz --target-dir target/fuzz read target/fuzz-corpus -- \
         -max_len=65536 -max_total_time={{ seconds }} -timeout=20
 
-# The manual pages of machinectl, in target/man.
-man: setup
-    cargo run --quiet -p machinectl -- man target/man
+# Checks the dependencies' licenses, sources and bans against deny.toml.
+[group('more checks')]
+deny:
+    cargo deny --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-deny </dev/null
+    cargo deny --offline --all-features check bans licenses sources
 
-# machinectl for workstations, as a .deb and a .tar.gz in target/package. It is called machinedctl there: systemd has a machinectl.
-package: binaries
-    agent/machinectl/dist/package.sh target/{{ profile }}/machinectl target/package
+# Measures speed and size beside kubeadm. Parts: ready boot join learner load endpoint balancer agents look secrets sizes.
+[group('more checks')]
+bench *parts: release
+    image/bench.sh target/release/machined target/release/machinectl {{ parts }}
 
-# The binaries as images for tests and local clusters carry them.
+# Builds the agent and machinectl for tests and local clusters, in target/image.
+[group('build')]
 binaries: setup
     cargo build --profile {{ profile }} -p machined -p machined-offsite -p machinectl
 
-# The node image, and beside machinectl the kubectl that goes with it.
+# Builds the node image, and links the matching kubectl beside machinectl.
+[group('build')]
 image: binaries
     ln -sfn "$(MACHINED_BINARY=target/{{ profile }}/machined image/build.sh)" "{{ cache }}/current-image"
     ln -sfn "$(image/kubernetes.sh)/kubectl" target/{{ profile }}/kubectl
 
-# The node image as one file, and its digest: for `machinectl cluster create --image` on other workstations.
+# Builds the installer images: medium.iso for USB sticks and drives, medium.efi for PXE and HTTP boot.
+[group('build')]
+media: image
+    @ls -l "$(image/media.sh "{{ cache }}/current-image")"/*
+
+# Writes machinectl's man pages to target/man.
+[group('build')]
+man: setup
+    cargo run --quiet -p machinectl -- man target/man
+
+# Rewrites the generated files: protobuf code, golden files and reference pages.
+[group('build')]
+regenerate: nextest
+    UPDATE=1 cargo nextest run --workspace --exclude qemu-tests
+
+# Builds and signs all files of a release, in target/dist.
+[group('release')]
+dist: setup
+    image/dist/dist.sh target/dist
+
+# Builds target/dist's commit again from empty caches, and compares the files. An hour on two cores.
+[group('release')]
+dist-again: setup
+    image/dist/again.sh target/dist
+
+# Builds the optimised, stripped binaries of a release.
+[group('release')]
+release: setup
+    image/dist/binaries.sh
+    ls -l target/release/machined target/release/machined-offsite target/release/machinectl
+
+# Builds the signed file that `machinectl upgrade` installs, with this version number.
+[group('release')]
+release-file version: binaries
+    MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION={{ version }} image/release.sh "target/release-file/machined-{{ version }}.release"
+
+# Packages machinectl as a .deb and a .tar.gz in target/package. It is named machinedctl there, because systemd has a machinectl.
+[group('release')]
+package: binaries
+    agent/machinectl/dist/package.sh target/{{ profile }}/machinectl target/package
+
+# Packs the node image into one file, for `machinectl cluster create --image` on other workstations.
+[group('release')]
 archive: image
     mkdir -p target/package
     image/dist/archive.sh "{{ cache }}/current-image" target/package/machined-image.tar.gz
     sha256sum target/package/machined-image.tar.gz
 
-# A release of this version as one signed file, by which installed machines go over to it: `machinectl upgrade` takes it.
-release-file version: binaries
-    MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION={{ version }} image/release.sh "target/release-file/machined-{{ version }}.release"
+# Installs the packages that building needs.
+[group('install')]
+setup:
+    @.ci/setup
 
-# All that people download of this version, signed, in target/dist.
-dist: setup
-    image/dist/dist.sh target/dist
+# Installs the programs that tests need.
+[group('install')]
+nextest:
+    @.ci/setup tests
 
-# Builds target/dist's commit once more, elsewhere and from empty caches, and compares: an hour on two processors.
-dist-again: setup
-    image/dist/again.sh target/dist
+# Installs QEMU, UEFI firmware and swtpm.
+[group('install')]
+qemu:
+    @bash -c '. image/lib.sh; need_qemu' qemu
 
-# Starts a machine from each file of target/dist, and has a hypervisor freeze it and shut it down. An hour where machines are emulated.
-stories-dist *filter: qemu nextest
+# The end-to-end suites. `just e2e` lists every recipe named e2e-*, and reads its comment as: what it tests | needs | duration.
+
+# clusters that form, split, reboot and upgrade; part of `check` | root | 10 min
+[private]
+e2e-namespaces filter="": (run-suite "namespaces" filter)
+
+# key rotation, recovery from a backup, sixteen months, rollouts, conformance tests without pods | root | 30 min
+[private]
+e2e-namespaces-long filter="": (conformance-suite-for filter) (run-suite "namespaces-long" filter)
+
+# first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 20 min
+[private]
+e2e-booted filter="": test-images (run-suite "stories" filter)
+
+# faults, joining workers, volumes, reset, reinstall, a rollout, 30 conformance tests | QEMU | over 1 h
+[private]
+e2e-booted-long filter="": (conformance-suite-for filter) media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
+    @.ci/tool docker-registry >/dev/null
+    @.ci/setup storage
+
+# three control planes and a worker: lost machines, and an upgrade under requests | QEMU, 18 GB of RAM | over 2 h
+[private]
+e2e-ha filter="": test-images (run-suite "stories-ha" filter)
+
+# HTTP boot, install and upgrade with Secure Boot | QEMU | under 1 h
+[private]
+e2e-secure-boot: binaries qemu nextest
+    .ci/tool virt-firmware >/dev/null
+    MACHINED_BINARY={{ quote(bin) }}/machined image/peer/signed.sh "{{ cache }}/secure-boot" bash -c \
+        'qemu-tests/releases.sh "$0" 0.0.1 && just run-suite stories-secure "" "" "$MACHINED_IMAGE" "$0"' "$PWD/target/releases-signed"
+
+# boots every disk and installer image of a release | QEMU, `just dist` first | 1 h
+[private]
+e2e-dist *filter: qemu nextest
     rm -rf target/dist-unpacked && mkdir target/dist-unpacked
     for file in target/dist/machined{-*-image,ctl-*}.tar.gz; do tar -C target/dist-unpacked -xf "$file"; done
     MACHINED_DIST="$PWD/target/dist" MACHINED_IMAGE="$PWD/target/dist-unpacked" MACHINECTL="$PWD/target/dist-unpacked/bin/machinedctl" \
         STORY_LOGS="{{ cache }}/stories" image/programs.sh cargo nextest run -p qemu-tests --profile stories-dist {{ filter }}
 
-# What servers start from to get onto their disks: medium.iso for sticks and drives, medium.efi for PXE and HTTP boot.
-media: image
-    @ls -l "$(image/media.sh "{{ cache }}/current-image")"/*
+# uploads etcd backups to a real S3 server | Go | minutes
+[private]
+e2e-s3: nextest
+    .ci/tool versitygw >/dev/null
+    cargo nextest run -p machined-offsite --profile storage
 
-# What boots images here; installs it where it is missing.
-qemu:
-    @bash -c '. image/lib.sh; need_qemu' qemu
+# RUNS joins of three control planes under random kills and power cuts; NETNS_SEED replays one | root | 1 min a run, 100 runs
+[private]
+e2e-kills $NETNS_RUNS="100":
+    just run-suite kills "" --no-capture
 
-# The binaries as released, stripped.
-release: setup
-    image/dist/binaries.sh
-    ls -l target/release/machined target/release/machined-offsite target/release/machinectl
+# adapters, namespaces and one booted machine on each older Kubernetes minor version | root, QEMU | 30 min a version
+[private]
+e2e-minors *minors="1.36 1.35":
+    for minor in {{ minors }}; do KUBERNETES_MINOR=$minor just adapters namespaces stories-minor; done
 
-# What the recipes need beyond Debian 12, Rust and root.
-setup:
-    @.ci/setup
+# rollouts from Kubernetes 1.35 and etcd 3.6 to the newest, in namespaces and on one machine | root, QEMU | 1.5 h
+[private]
+e2e-crossing: && (run-suite-from-1-35 "stories-crossing")
+    OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 just run-suite namespaces-minors
+
+# the same on four booted machines, under requests; has never run to its end | QEMU, 18 GB of RAM | over 3 h
+[private]
+e2e-crossing-ha: (run-suite-from-1-35 "stories-crossing-ha")
+
+# only the Kubernetes upgrade of crossing-ha | QEMU, 18 GB of RAM | 2 h
+[private]
+e2e-raising-ha: binaries qemu
+    image=$(MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 image/build.sh); \
+        just run-suite stories-raising-ha "" "" "$image"
+
+# Kubernetes' conformance tests that have not passed on this image; FOCUS selects by name | root, QEMU, 10 GB of RAM | 3 h
+[private]
+e2e-conformance $FOCUS="": (conformance-suite-for "") image qemu
+    @.ci/tool docker-registry >/dev/null
+    CONFORMANCE_RESULTS="{{ cache }}/conformance" just run-suite conformance "" --no-capture
+
+# The suites' earlier names.
+[private]
+alias stories := e2e-booted
+[private]
+alias booted := e2e-booted
+[private]
+alias stories-long := e2e-booted-long
+[private]
+alias stories-ha := e2e-ha
+[private]
+alias stories-secure := e2e-secure-boot
+[private]
+alias stories-dist := e2e-dist
+[private]
+alias namespaces-long := e2e-namespaces-long
+[private]
+alias storage := e2e-s3
+[private]
+alias kills := e2e-kills
+[private]
+alias minors := e2e-minors
+[private]
+alias crossing := e2e-crossing
+[private]
+alias crossing-ha := e2e-crossing-ha
+[private]
+alias raising-ha := e2e-raising-ha
+[private]
+alias conformance := e2e-conformance
+
+# Runs a nextest profile of qemu-tests. FILTER is a file in qemu-tests/tests, without ".rs", or a part of a test's name.
+[private]
+run-suite suite $FILTER="" options="" $MACHINED_IMAGE=(cache / "current-image") $MACHINED_RELEASES=(justfile_directory() / "target/releases"): binaries nextest
+    @if [ -e "qemu-tests/tests/$FILTER.rs" ]; then select=(--test "$FILTER"); else select=(${FILTER:+"$FILTER"}); fi; \
+        export MACHINED={{ quote(bin) }}/machined MACHINECTL={{ quote(bin) }}/machinectl; \
+        export STORY_LOGS="{{ cache }}/stories" MACHINED_SNAPSHOTS="${MACHINED_SNAPSHOTS-{{ cache }}/snapshots}"; \
+        image/programs.sh cargo nextest run -p qemu-tests --profile {{ suite }} {{ options }} "${select[@]}"
+
+# Runs a profile on an image with Kubernetes 1.35 and etcd 3.6, and a release that has the newest versions too.
+[private]
+run-suite-from-1-35 suite: binaries qemu
+    MACHINED_BINARY=target/{{ profile }}/machined MACHINED_VERSION=0.0.1 OLDER_KUBERNETES="1.36 1.35" OLDER_ETCD=3.6 \
+        image/release.sh target/releases-minors/0.0.1.release
+    image=$(MACHINED_BINARY=target/{{ profile }}/machined KUBERNETES_MINOR=1.35 ETCD_MINOR=3.6 image/build.sh); \
+        just run-suite {{ suite }} "" "" "$image" "$PWD/target/releases-minors"
+
+[private]
+stories-minor: image qemu (run-suite "stories-minor")
+
+# Compiles the tests without running them, so that a run's summary shows compiling and testing separately.
+[private]
+test-binaries: nextest
+    cargo nextest run --no-run --workspace --exclude qemu-tests
+    cargo nextest run --no-run -p qemu-tests
+
+[private]
+test-images: media qemu (test-releases "0.0.1" "no-usr other-patch")
+
+[private]
+test-releases versions $FAULTY="": binaries
+    MACHINED_BINARY=target/{{ profile }}/machined qemu-tests/releases.sh target/releases {{ versions }}
+
+# Builds upstream's conformance suite if FILTER may select a test that runs it. Kubernetes is built with it, to share Go's cache.
+[private]
+conformance-suite-for $FILTER:
+    @if [ ! -e "qemu-tests/tests/$FILTER.rs" ] || [[ $FILTER == *conformance ]]; then image/components.sh kubernetes conformance >/dev/null; fi
 
 [private]
 prometheus:
     @.ci/tool prometheus >/dev/null
-
-[private]
-registry:
-    @.ci/tool docker-registry >/dev/null
-
-# Kubernetes with it, so that one compiler's cache serves both.
-[private]
-suite:
-    @image/components.sh kubernetes conformance >/dev/null
-
-[private]
-storage-servers:
-    @.ci/setup storage
-
-# And what only tests need.
-nextest:
-    @.ci/setup tests
-
-# Writes generated files again: protobuf code, goldens, references.
-regenerate: nextest
-    UPDATE=1 cargo nextest run --workspace --exclude qemu-tests

@@ -1,14 +1,21 @@
 #!/bin/bash
 # releases.sh FOLDER VERSION...: what stories of upgrades go over to. These versions are whole; the others are the first of them with
-# something wrong, and signed all the same. "half" is made of the last.
+# something wrong, and signed all the same. "half" is made of the last. FAULTY names the faulty releases to make; by default all are made.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")/../image
 . "$here/lib.sh"
-rm -rf "$1"
 mkdir -p "$1"
 folder=$(readlink -f "$1")
 shift
 keys=$("$here/release-keys.sh")
+export RELEASE_FLOOR=0.0.0 RELEASE_FROM=0.0.0 # the test versions are lower than any real one
+# An image's folder is named by the hash of its inputs. If nothing has changed since the last complete run, the releases are reused.
+inputs=$( (for version in "$@"; do MACHINED_VERSION=$version "$here/build.sh" || exit; done
+    echo "${FAULTY:-}"
+    cat "$0" "$here/release.sh" "$here/lib.sh" "$keys"/{release.key,keys.pem,keys.sig}) | short_hash)
+[ ! -e "$folder/.made-from-$inputs" ] || exit 0
+rm -rf "$folder"
+mkdir "$folder"
 for version in "$@"; do
     MACHINED_VERSION=$version "$here/release.sh" "$folder/$version.release"
 done
@@ -49,32 +56,44 @@ if [ -n "${SECUREBOOT_KEY:-}" ]; then
         quietly sbsign --key "$work/key" --cert "$work/certificate" --output "$work/kernel.efi" "$work/kernel.efi"
         signed "by-$name"
     done
+    touch "$folder/.made-from-$inputs"
     exit
 fi
 
-whole
-with systemd.mask=machined.service
-signed no-agent
-with systemd.unit=emergency.target
-signed emergency
-with rdinit=/bin/busybox # which has nothing to do, and ends
-signed panic
+wanted() { [[ " ${FAULTY:-$1} " == *" $1 "* ]]; }
+# booting_with NAME ARGUMENTS: a release whose kernel has these arguments too.
+booting_with() {
+    wanted "$1" || return 0
+    whole
+    with "$2"
+    signed "$1"
+}
+booting_with no-agent systemd.mask=machined.service
+booting_with emergency systemd.unit=emergency.target
+booting_with panic rdinit=/bin/busybox # which has nothing to do, and ends
 hang=$(printf '[Unit]\nDefaultDependencies=no\n[Service]\nExecStart=/usr/bin/kill -SEGV 1\n' | base64 -w 0)
-with "systemd.set_credential_binary=systemd.extra-unit.hang.service:$hang systemd.wants=hang.service"
-signed hang
-with module_blacklist=dm_verity
-signed no-usr
+booting_with hang "systemd.set_credential_binary=systemd.extra-unit.hang.service:$hang systemd.wants=hang.service"
+booting_with no-usr module_blacklist=dm_verity
+crash=$(printf '[Service]\nExecStart=\nExecStart=/usr/bin/sh -c "sleep 3; exit 1"\n' | base64 -w 0)
+booting_with kubelet-crashes "systemd.set_credential_binary=systemd.unit-dropin.kubelet.service:$crash"
 
-tar -C "$work" -xf "$folder/${!#}.release"
-truncate -s "$(($(stat -c %s "$work/kernel.efi") / 2))" "$work/kernel.efi"
-signed half
+if wanted half; then
+    tar -C "$work" -xf "$folder/${!#}.release"
+    truncate -s "$(($(stat -c %s "$work/kernel.efi") / 2))" "$work/kernel.efi"
+    signed half
+fi
 
-whole
-# Behind its head, where the tree's first blocks are.
-dd if=/dev/urandom of="$work/usr-verity" bs=4096 seek=1 count=4 conv=notrunc status=none
-signed damaged
+if wanted damaged; then
+    whole
+    # Behind its head, where the tree's first blocks are.
+    dd if=/dev/urandom of="$work/usr-verity" bs=4096 seek=1 count=4 conv=notrunc status=none
+    signed damaged
+fi
 
-whole
-jq '.kubernetes = "v1.37.99"' "$work/manifest.json" >"$work/changed"
-mv "$work/changed" "$work/manifest.json"
-signed other-patch
+if wanted other-patch; then
+    whole
+    jq '.kubernetes = "v1.37.99"' "$work/manifest.json" >"$work/changed"
+    mv "$work/changed" "$work/manifest.json"
+    signed other-patch
+fi
+touch "$folder/.made-from-$inputs"

@@ -12,7 +12,7 @@ const NAME: &str = concat!("machined-", env!("CARGO_PKG_VERSION"));
 
 /// A file of the folder that `just dist` has filled.
 fn downloaded(name: &str) -> anyhow::Result<String> {
-    let folder = std::env::var("MACHINED_DIST").context("run `just stories-dist`")?;
+    let folder = std::env::var("MACHINED_DIST").context("run `just e2e dist`")?;
     Ok(format!("{folder}/{name}"))
 }
 

@@ -1,7 +1,7 @@
 //! Three control planes and a worker from one command. One loses its power while it joins; the holder of
 //! the virtual IP is lost for good and replaced; the control planes reboot in turn while requests go on;
 //! then two of three are lost, and the cluster is recovered from what the third has. Another three go over to a release, also while requests
-//! go on. A recipe of its own, `just stories-ha`: emulated on two processors the upgrade alone takes about two hours.
+//! go on. A recipe of its own, `just e2e ha`: emulated on two processors the upgrade alone takes about two hours.
 
 use std::ops::Deref;
 use std::time::Duration;

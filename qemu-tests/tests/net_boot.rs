@@ -16,7 +16,8 @@ fn firmware_that_wants_signatures_installs_a_server_from_the_network() -> anyhow
     let (demo, spec) = lone_control_plane(home)?;
     let word = |path: &Path| path.display().to_string();
     let from_recipe = |name: &str| {
-        std::env::var(name).with_context(|| format!("{name} is not set: run `just stories-secure`"))
+        std::env::var(name)
+            .with_context(|| format!("{name} is not set: run `just e2e secure-boot`"))
     };
     let key = from_recipe("SECUREBOOT_KEY")?;
     let known = from_recipe("SECUREBOOT_CERTIFICATE")?;

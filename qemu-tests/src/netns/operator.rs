@@ -1,7 +1,7 @@
 //! The operator's hands: what is asked of a cluster from where people are.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -10,8 +10,9 @@ use super::cluster::Cluster;
 use crate::command::{Ran, run, run_quietly};
 use crate::deadline::Deadline;
 
-/// Between looks at what is waited for.
-const AGAIN: Duration = Duration::from_millis(250);
+/// The limits of the pause between two checks of a condition.
+const MIN_POLL_PAUSE: Duration = Duration::from_millis(250);
+const MAX_POLL_PAUSE: Duration = Duration::from_secs(1);
 
 /// A member of etcd, as `machinectl etcd members` shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -216,6 +217,7 @@ impl Cluster {
         let deadline = Deadline::new(seconds, what);
         let mut told = String::new();
         loop {
+            let started = Instant::now();
             let Err(why) = holds(self, &deadline) else {
                 return Ok(());
             };
@@ -225,7 +227,8 @@ impl Cluster {
                 told = text;
             }
             deadline.left().with_context(|| told.clone())?;
-            std::thread::sleep(AGAIN);
+            // Each check starts kubectl or machinectl, and takes processor time from the other tests' clusters.
+            std::thread::sleep((2 * started.elapsed()).clamp(MIN_POLL_PAUSE, MAX_POLL_PAUSE));
         }
     }
 }
