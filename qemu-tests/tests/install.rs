@@ -48,6 +48,8 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
         server: Some(Server {
             stick: Some(stick.to_owned()),
             data: data.map(Path::to_owned),
+            // Many servers have no TPM. The other UEFI tests have one.
+            without_tpm: true,
             ..Server::default()
         }),
         shell: data.is_some(),

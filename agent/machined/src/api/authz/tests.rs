@@ -62,8 +62,8 @@ fn every_method_has_the_role_stated_here() {
                 "ApplyConfig" | "ConfirmConfig" | "GetConfig" | "RollbackConfig" | "Bootstrap"
                 | "Kubeconfig" | "EtcdRemoveMember" | "EtcdSnapshot" | "EtcdBackup" | "EtcdAlarms"
                 | "EtcdLeave" | "EtcdJoin" | "EtcdRecover" | "CreateToken" | "ListTokens"
-                | "DeleteToken" | "PrepareUpgrade" | "Upgrade" | "RaiseMinor" | "Reset"
-                | "DeleteNode",
+                | "DeleteToken" | "PrepareUpgrade" | "Upgrade" | "CheckRollback" | "RaiseMinor"
+                | "Reset" | "DeleteNode",
             ) => ADMIN,
             ("machine.v1.MachineService", "SignCertificate") => Access::Machine,
             ("machine.v1.MachineService", "GetMinors")
