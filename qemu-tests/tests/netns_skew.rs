@@ -40,6 +40,16 @@ fn an_old_api_server_and_an_old_kubelet_are_not_started() -> anyhow::Result<()> 
     );
     cluster.machinectl(&["apply-config", "-n", &cp2, "-f", &config], 120)?;
     cluster.until_together(&ALL[..2], 300)?;
+
+    // As after `reset --wipe state`: etcd's data stays, and the machine gets its first config again.
+    cluster.cut_power("cp2")?;
+    std::fs::remove_dir_all(cluster.home().join("cp2/disk/lib/machined"))?;
+    cluster.change("cp2", &named(&own), &named("v1.31.0"))?;
+    cluster.power_on(&["cp2"])?;
+    cluster.enrol(&["cp2"])?;
+    cluster.machinectl(&["status", "-n", &cp2, "--wait", "--timeout", "10h"], 300)?;
+    let events = cluster.machinectl(&["events", "-n", &cp2], 60)?;
+    ensure!(events.contains("uses those of the etcd data"), "{events}");
     cluster.done();
     Ok(())
 }

@@ -73,6 +73,14 @@ impl Reconciler {
         loop {
             self.watchdog.sign();
             self.sweep();
+            if let Err(error) = self.minors.follow_data(&self.ledger, &self.board).await {
+                // A reconcile pass would start the wrong versions on the data.
+                let message = format!("cannot store the minor versions of the etcd data: {error}");
+                let wrong = Condition::new(Kind::StateUnwritable, "ledger", message);
+                self.board.set_conditions(Source::Look, vec![wrong]);
+                self.rest(SETTLED).await;
+                continue;
+            }
             let Some(entry) = self.ledger.current() else {
                 self.rest(SETTLED).await;
                 continue;

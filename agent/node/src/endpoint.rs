@@ -32,15 +32,6 @@ pub async fn answers(config: &MachineConfig, secrets: &ClusterSecrets) -> bool {
     }
 }
 
-/// The minor of the API server that answers there.
-pub async fn minor(entry: &Entry) -> Option<u16> {
-    crate::minors::of_api_server(&client(
-        &entry.bundle.config,
-        entry.bundle.secrets.as_ref()?,
-    )?)
-    .await
-}
-
 async fn says(client: &KubeClient) -> Result<(), Error> {
     let asked = tokio::time::timeout(REQUEST_TIMEOUT, client.check("/version")).await;
     match asked {
@@ -130,7 +121,7 @@ pub async fn is_free(config: &MachineConfig) -> Result<(), String> {
     Ok(())
 }
 
-fn client(config: &MachineConfig, secrets: &ClusterSecrets) -> Option<KubeClient> {
+pub(crate) fn client(config: &MachineConfig, secrets: &ClusterSecrets) -> Option<KubeClient> {
     let at = config.control_plane_endpoint();
     let authority = &secrets.kubernetes_ca.as_ref()?.certificate;
     let connector = Connector::new((at.host(), at.port()), authority, None);

@@ -9,10 +9,10 @@ use machine_plan::observed::Observed;
 use machine_plan::render::CONTROLLERS;
 use serde_json::Value;
 
-use crate::kube::{Error, KubeClient};
+use crate::kube::{ClusterAccess, Error, KubeClient};
 use crate::ledger::Entry;
 use crate::rollout::cluster;
-use crate::{Node, pods, retire};
+use crate::{Node, endpoint, pods, retire};
 
 const ANSWERS: Duration = Duration::from_secs(5);
 
@@ -20,11 +20,33 @@ const ANSWERS: Duration = Duration::from_secs(5);
 const NAMED: usize = 5;
 
 pub(crate) async fn of_api_server(client: &KubeClient) -> Option<u16> {
-    let said = tokio::time::timeout(ANSWERS, client.get::<Value>("/version")).await;
-    minor_of(said.ok()?.ok()?["gitVersion"].as_str()?)
+    version(client).await.ok()?
+}
+
+async fn version(client: &KubeClient) -> Result<Option<u16>, Error> {
+    let answer = tokio::time::timeout(ANSWERS, client.get::<Value>("/version")).await;
+    let answer = answer.map_err(|_| Error::Slow(ANSWERS.as_secs()))??;
+    Ok(answer["gitVersion"].as_str().and_then(minor_of))
 }
 
 impl Node {
+    /// Returns the minor version of the API server at the cluster's endpoint. If the API server refuses
+    /// anonymous requests, the request is repeated with this machine's certificate.
+    pub async fn cluster_minor(&self, entry: &Entry) -> Option<u16> {
+        let config = &entry.bundle.config;
+        let anonymous = endpoint::client(config, entry.bundle.secrets.as_ref()?)?;
+        match version(&anonymous).await {
+            Err(Error::Refused { .. }) => {
+                let access = match config.role().is_control_plane() {
+                    true => ClusterAccess::elsewhere(config),
+                    false => self.access(entry),
+                };
+                of_api_server(&self.endpoint.client(&access).ok()?).await
+            }
+            answer => answer.ok()?,
+        }
+    }
+
     pub(crate) async fn api_server_minor(&self, entry: &Entry) -> Option<u16> {
         of_api_server(&self.kube.client(&self.access(entry)).ok()?).await
     }

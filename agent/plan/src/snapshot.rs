@@ -2,9 +2,11 @@
 
 mod database;
 mod encrypted;
+mod versions;
 
 pub use encrypted::{Encrypted, encrypted};
 use sha2::{Digest, Sha256};
+pub use versions::{DataVersions, data_versions};
 
 /// The length of the digest at the end.
 const DIGEST: usize = 32;

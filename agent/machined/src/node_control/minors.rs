@@ -2,7 +2,6 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use machine_node::endpoint;
 use machine_plan::minors::Part;
 
 use super::NodeControl;
@@ -20,7 +19,7 @@ impl Raises for NodeControl {
     }
 
     fn cluster_minor(&self) -> BoxFuture<'_, Option<u16>> {
-        async { endpoint::minor(&*self.ledger.current()?).await }.boxed()
+        async { self.node.cluster_minor(&*self.ledger.current()?).await }.boxed()
     }
 
     fn objections(&self, from: u16, to: u16) -> BoxFuture<'_, Result<Vec<String>, String>> {

@@ -4,11 +4,12 @@
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use machine_plan::observed::{Probe, Restored};
 use machine_plan::order::RecoverySource;
 use machine_plan::render::ETCD_DATA;
-use machine_plan::snapshot::{Encrypted, encrypted};
+use machine_plan::snapshot::{DataVersions, Encrypted, data_versions, encrypted};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::NodeError;
@@ -86,14 +87,18 @@ impl Data {
 
     /// The Secrets that are encrypted in what an order has set aside.
     pub fn encrypted(&self, order: &str) -> Result<Vec<Encrypted>, String> {
-        let path = database(&self.kept(order));
-        let file = std::fs::File::open(&path);
-        let file = file.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-        encrypted(|at, length| {
-            let mut part = vec![0; length];
-            file.read_exact_at(&mut part, at)?;
-            Ok(part)
-        })
+        encrypted(reader(&database(&self.kept(order)))?)
+    }
+
+    /// Returns when the database was last written, or `None` if there is none or etcd is using it.
+    pub fn idle_since(&self) -> Option<SystemTime> {
+        let modified = self.database().metadata().ok()?.modified().ok()?;
+        (self.runs() == Probe::Absent).then_some(modified)
+    }
+
+    /// Reads which versions wrote the database. This blocks while it scans the whole file.
+    pub fn versions(&self) -> Result<DataVersions, String> {
+        data_versions(reader(&self.database())?)
     }
 
     /// What the restoring program has to be told: variables, one a line. What an earlier try left is
@@ -200,6 +205,16 @@ impl Data {
 
 fn database(member: &Path) -> PathBuf {
     member.join("snap").join("db")
+}
+
+fn reader(path: &Path) -> Result<impl Fn(u64, usize) -> std::io::Result<Vec<u8>> + use<>, String> {
+    let file = std::fs::File::open(path);
+    let file = file.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
+    Ok(move |offset, length| {
+        let mut part = vec![0; length];
+        file.read_exact_at(&mut part, offset)?;
+        Ok(part)
+    })
 }
 
 fn failed(operation: &'static str, path: &Path, source: std::io::Error) -> NodeError {

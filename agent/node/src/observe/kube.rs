@@ -85,8 +85,11 @@ async fn minors(look: &Look<'_>) -> (Option<u16>, Option<u16>) {
         None => !unit_note(kubelet::UNIT).exists(),
     };
     let cluster = match starts && desired.minor(Part::Kubelet).is_some() {
-        true => endpoint::minor(look.entry).await,
-        false => None,
+        true => look.node.cluster_minor(look.entry).await,
+        // If the image lacks the data's version, this keeps an older API server from starting.
+        false => pins
+            .kubernetes_of_data
+            .filter(|minor| Some(*minor) > desired.minor(Part::ApiServer)),
     };
     let own = match pins.tries_api_server() {
         true => look.node.api_server_minor(look.entry).await,
@@ -119,6 +122,7 @@ impl Answers {
             endpoint: self.endpoint,
             cluster_minor: self.minors.0,
             api_server_minor: self.minors.1,
+            has_stored_minors: machine.ledger.pins().hold_kubernetes(),
             endpoint_silence: machine.endpoint_memory.look(entry, joined, &host.addresses),
             kubelet_certificate: self.certificate,
             kubelet_gives_anew,

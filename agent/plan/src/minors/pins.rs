@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Has, Image, Part, Raise, skew};
 use crate::release::Version;
+use crate::snapshot::DataVersions;
 
 /// Without any a machine runs the Kubernetes that its config names, and its image's newest etcd. Fields that a release does not know are
 /// passed over.
@@ -25,6 +26,9 @@ pub struct Pins {
     api_server_before: Option<u16>,
     /// Why that came back.
     pub went_back: Option<String>,
+    /// The Kubernetes version of the etcd data that this machine found when it had no stored versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes_of_data: Option<u16>,
 }
 
 /// A config's Kubernetes that a machine does not run.
@@ -126,6 +130,42 @@ impl Pins {
             }
             if has_data {
                 self.etcd = self.etcd.max(Some(runs.etcd));
+            }
+        }
+        self
+    }
+
+    /// Whether a machine with this config lacks a version that its etcd data could supply.
+    pub fn needs_data_versions(&self, config: &MachineConfig) -> bool {
+        let lacks_kubernetes = config.role().is_control_plane() && !self.hold_kubernetes();
+        config.has_etcd_member() && (self.etcd.is_none() || lacks_kubernetes)
+    }
+
+    /// Fills in missing versions from existing etcd data, so that the machine starts neither an
+    /// older Kubernetes nor a newer etcd on that data. Stored versions are left unchanged.
+    #[must_use]
+    pub fn following_data(
+        mut self,
+        data: DataVersions,
+        config: &MachineConfig,
+        image: &Image,
+    ) -> Self {
+        // An image without the data's etcd version upgrades the data (docs/decisions/0019).
+        let in_image = |minor: &u16| image.has().etcd.contains(minor);
+        self.etcd = self.etcd.or(data.etcd.filter(in_image));
+        if !config.role().is_control_plane() || self.hold_kubernetes() {
+            return self;
+        }
+        let would_start = self.run(config.clone(), image).api_server_version();
+        if let Some(minor) = data.kubernetes.filter(|minor| *minor > would_start.minor()) {
+            self.began = Some(would_start.minor());
+            for part in [
+                &mut self.api_server,
+                &mut self.controllers,
+                &mut self.kubelet,
+                &mut self.kubernetes_of_data,
+            ] {
+                *part = Some(minor);
             }
         }
         self

@@ -68,6 +68,28 @@ fn a_new_machine_runs_what_its_config_names_and_one_in_a_cluster_what_it_ran() {
 }
 
 #[test]
+fn missing_versions_are_taken_from_etcd_data() {
+    let data = |etcd, kubernetes| crate::snapshot::DataVersions { etcd, kubernetes };
+    for (named, found, expected) in [
+        ("v1.35", data(Some(6), Some(37)), [6, 37, 37, 37]),
+        ("v1.36", data(Some(7), Some(36)), [7, 36, 36, 36]),
+        // The image has no etcd 3.5, and a config may name a newer Kubernetes than the data's.
+        ("v1.37", data(Some(5), Some(20)), [7, 37, 37, 37]),
+        ("v1.35", data(None, None), [7, 35, 35, 35]),
+    ] {
+        let config = config("controlplane", named, "embedded");
+        assert!(Pins::default().needs_data_versions(&config));
+        let pins = Pins::default().following_data(found, &config, &all());
+        assert_eq!(runs(&pins, &config), expected, "{named} on {found:?}");
+        assert_eq!(pins.misfit(&config, &all()), None, "{named} on {found:?}");
+    }
+    let config = config("controlplane", "v1.35", "embedded");
+    assert!(!held(&config).needs_data_versions(&config));
+    let stored = held(&config).following_data(data(Some(7), Some(37)), &config, &all());
+    assert_eq!(stored, held(&config));
+}
+
+#[test]
 fn parts_go_one_by_one_and_the_config_of_before_fits_all_the_way() {
     for (version, source, etcd) in [("v1.35", "embedded", 1), ("v1.35.4", REGISTRY, 0)] {
         let config = config("controlplane", version, source);

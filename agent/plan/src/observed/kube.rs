@@ -28,6 +28,9 @@ pub struct KubeSeen {
     /// The minor of the local API server, while it has yet to be ready with a new one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_server_minor: Option<u16>,
+    /// Whether this machine has stored its Kubernetes version, which it does once it is in a cluster.
+    #[serde(skip)]
+    pub has_stored_minors: bool,
     /// On a worker: its kubelet's certificate. `Unreadable` is that no control
     /// plane machine signs one.
     pub kubelet_certificate: Probe<()>,

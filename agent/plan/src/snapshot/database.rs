@@ -53,16 +53,7 @@ pub fn changes(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
     mut told: impl FnMut(Change<'_>),
 ) -> Result<(), String> {
-    let (mut database, root) = Database::open(read)?;
-    let mut keys = None;
-    database.each(root, 0, &mut |at, flags, name, value| {
-        if flags == BUCKET && name == b"key" {
-            keys = Some((at, value.to_vec()));
-        }
-        Some(())
-    })?;
-    let (at, keys) = keys.ok_or("it has none of etcd's keys")?;
-    let mut entry = |at: u64, _: u32, revision: &[u8], value: &[u8]| {
+    each_in_bucket(read, "key", &mut |at, _, revision, value| {
         let deleted = revision.len() == DELETED;
         let (key, from, value) = key_value(value)?;
         told(Change {
@@ -71,14 +62,44 @@ pub fn changes(
             beginning: &value[..value.len().min(BEGINNING)],
         });
         Some(())
-    };
-    match u64_at(&keys, 0) {
-        // A small one is kept where its pages would be named.
-        Some(0) => {
-            let page = keys.get(ROOT..).unwrap_or_default();
-            elements(at + ROOT as u64, page, &mut entry).ok_or_else(|| damaged("a small bucket"))
+    })
+}
+
+/// Returns the version that all etcd members agreed on, such as `3.6.0`. A new cluster has none yet.
+pub fn cluster_version(
+    read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
+) -> Result<Option<String>, String> {
+    let mut version = None;
+    each_in_bucket(read, "cluster", &mut |_, _, key, value| {
+        if key == b"clusterVersion" {
+            version = Some(String::from_utf8_lossy(value).into_owned());
         }
-        Some(root) => database.each(root, 0, &mut entry),
+        Some(())
+    })?;
+    Ok(version)
+}
+
+fn each_in_bucket(
+    read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
+    bucket: &str,
+    visit: &mut Element<'_>,
+) -> Result<(), String> {
+    let (mut database, root) = Database::open(read)?;
+    let mut found = None;
+    database.each(root, 0, &mut |at, flags, name, value| {
+        if flags == BUCKET && name == bucket.as_bytes() {
+            found = Some((at, value.to_vec()));
+        }
+        Some(())
+    })?;
+    let (at, header) = found.ok_or_else(|| format!("the database has no bucket `{bucket}`"))?;
+    match u64_at(&header, 0) {
+        // A small bucket is stored inline, after its header.
+        Some(0) => {
+            let page = header.get(ROOT..).unwrap_or_default();
+            elements(at + ROOT as u64, page, visit).ok_or_else(|| damaged("a small bucket"))
+        }
+        Some(root) => database.each(root, 0, visit),
         None => Err(damaged("a bucket")),
     }
 }

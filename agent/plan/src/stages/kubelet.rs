@@ -57,6 +57,9 @@ fn started(look: &Look<'_>) -> Verdict {
             ),
         );
     }
+    if let Some(refusal) = newer_than_cluster(look) {
+        return refusal;
+    }
     let certificate = &look.observed.kube.kubelet_certificate;
     let by_token = format!("{} by token", unit.inputs);
     let inputs = match certificate {
@@ -81,6 +84,23 @@ fn started(look: &Look<'_>) -> Verdict {
         }
     }
     supervise(look, unit, inputs)
+}
+
+/// Keeps a new worker from joining with a kubelet that is newer than the API server. The worker would
+/// store that version, and could not return to the cluster's. Workers that have joined keep running.
+fn newer_than_cluster(look: &Look<'_>) -> Option<Verdict> {
+    let observed = look.observed;
+    let (cluster, own) = (
+        observed.kube.cluster_minor?,
+        look.desired.minor(Part::Kubelet)?,
+    );
+    let has_joined = observed.kube.has_stored_minors || observed.kube.node.seen().is_some();
+    (own > cluster && !has_joined && !observed.host.on_trial).then(|| {
+        Verdict::blocked(
+            format!("kubelet v1.{own} is not started: it is newer than the cluster's Kubernetes v1.{cluster}"),
+            format!("set cluster.kubernetesVersion to v1.{cluster} and apply the config; the machine's image must contain that version"),
+        )
+    })
 }
 
 /// Whether anything of this control plane was begun: a manifest is there, or what etcd's unit is told.

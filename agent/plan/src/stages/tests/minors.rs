@@ -43,6 +43,17 @@ fn a_worker_starts_no_kubelet_that_the_cluster_has_left_behind() {
 }
 
 #[test]
+fn a_new_worker_starts_no_kubelet_that_is_newer_than_the_cluster() {
+    let desired = on("worker", "v1.37.0");
+    assert!(!is_started(Stage::Kubelet, &desired, Some(36)));
+    let mut joined = fresh(&desired);
+    joined.kube.kubelet_certificate = Probe::Seen(());
+    (joined.kube.cluster_minor, joined.kube.has_stored_minors) = (Some(36), true);
+    let planned = verdict(Stage::Kubelet, &desired, &joined, NOW);
+    assert!(matches!(planned, Some(Verdict::Act { .. })), "{planned:?}");
+}
+
+#[test]
 fn a_control_plane_joins_with_the_clusters_minor_or_the_next() {
     let desired = on("controlplane", "v1.36.0");
     let started = [None, Some(34), Some(35), Some(36), Some(37)]

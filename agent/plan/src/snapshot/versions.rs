@@ -1,0 +1,46 @@
+//! Reads from an etcd database which versions of etcd and Kubernetes wrote it.
+
+use std::io;
+
+use super::database::{changes, cluster_version};
+use crate::minors::minor_of;
+
+/// The key has a configurable prefix, usually `/registry`.
+const KUBEADM_CONFIG: &[u8] = b"/configmaps/kube-system/kubeadm-config";
+
+/// The minor versions that wrote an etcd database, as far as the database records them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DataVersions {
+    /// The minor version of etcd's cluster version.
+    pub etcd: Option<u16>,
+    /// The minor version of `kubernetesVersion` in the `kubeadm-config` ConfigMap.
+    pub kubernetes: Option<u16>,
+}
+
+/// Scans a database. `read` returns the given number of bytes at an offset of the file.
+pub fn data_versions(
+    mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
+) -> Result<DataVersions, String> {
+    let etcd = cluster_version(&mut read)?;
+    let mut location = None;
+    changes(&mut read, |change| {
+        if change.key.ends_with(KUBEADM_CONFIG) {
+            location = change.value;
+        }
+    })?;
+    let config_map = location.map(|(offset, length)| read(offset, length));
+    let config_map = config_map
+        .transpose()
+        .map_err(|error| format!("cannot read kubeadm-config: {error}"))?;
+    Ok(DataVersions {
+        etcd: etcd.as_deref().and_then(minor_of),
+        kubernetes: config_map.as_deref().and_then(kubernetes_minor),
+    })
+}
+
+/// The ConfigMap is stored as protobuf, in which its YAML text appears unchanged.
+fn kubernetes_minor(config_map: &[u8]) -> Option<u16> {
+    let text = String::from_utf8_lossy(config_map);
+    let mut lines = text.lines();
+    minor_of(lines.find_map(|line| line.strip_prefix("kubernetesVersion: "))?)
+}
