@@ -116,6 +116,28 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
         done.ends_with("rollout of 1.1.0: 2 of 2 done; done\n"),
         "{done}"
     );
+    forged_record_is_not_carried_out(&mut cluster)?;
     cluster.done();
+    Ok(())
+}
+
+/// Opens the finished rollout again, as an add-on that may write ConfigMaps could.
+fn forged_record_is_not_carried_out(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let get = r"-n kube-system get configmap machined-rollout -o jsonpath={.data.rollout\.json}";
+    let forged = cluster.until_kubectl(get)?;
+    let forged = forged.replace(r#""phase":"done""#, r#""phase":"running""#);
+    let patch = serde_json::json!({ "data": { "rollout.json": forged } });
+    let file = cluster.home().join("forged.json");
+    qemu_tests::put(&file, &patch.to_string())?;
+    cluster.until_kubectl(&format!(
+        "-n kube-system patch configmap machined-rollout --type=merge --patch-file={}",
+        file.display()
+    ))?;
+    cluster.until_rollout("has no valid seal", 120)?;
+    // A leader writes the record before it calls any machine.
+    ensure!(
+        cluster.until_kubectl(get)? == forged,
+        "the record was written"
+    );
     Ok(())
 }

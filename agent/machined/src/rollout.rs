@@ -3,8 +3,10 @@
 
 mod lead;
 pub mod orders;
+mod trust;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use machine_config::Role;
@@ -18,6 +20,7 @@ use tokio::task::JoinSet;
 use crate::status::Board;
 use crate::wake::Wake;
 use lead::Term;
+use trust::RecordVerifier;
 
 /// Between two looks: while machines go over, while a rollout waits, and without one.
 const BUSY: Duration = Duration::from_secs(5);
@@ -33,12 +36,15 @@ pub struct Rollouts {
     /// The release.
     pub kept: Kept,
     wake: Wake,
+    /// Whether the last record that was read is not acted on, because it has no valid seal.
+    untrusted: Arc<AtomicBool>,
 }
 
 /// What that task remembers. Nothing of it is needed by the next run.
 #[derive(Default)]
 struct Memory {
     follower: Follower,
+    verifier: RecordVerifier,
     term: Option<Term>,
     fetching: JoinSet<Result<(), String>>,
     /// Why the last try to get the release failed.
@@ -54,6 +60,7 @@ impl Rollouts {
             kube: Arc::default(),
             kept,
             wake: Wake::default(),
+            untrusted: Arc::default(),
         }
     }
 
@@ -92,6 +99,15 @@ impl Rollouts {
         self.kube.client(&machine_node::access(entry))
     }
 
+    /// Returns the rollout for status output.
+    fn shown(&self, stored: Stored) -> Rollout {
+        let untrusted = !stored.sealed && self.untrusted.load(Ordering::Relaxed);
+        match untrusted && stored.rollout.is_open() {
+            true => trust::held(stored.rollout),
+            false => stored.rollout,
+        }
+    }
+
     async fn look(
         &self,
         entry: &Arc<Entry>,
@@ -102,8 +118,17 @@ impl Rollouts {
         // Before the record is read: an order's release is here before its record is there.
         let changing = self.kept.change();
         let stored = record::read(&client).await.map_err(|e| e.to_string())?;
+        let trusted = memory
+            .verifier
+            .trusts(entry, &client, stored.as_ref())
+            .await?;
+        self.untrusted.store(!trusted, Ordering::Relaxed);
         self.board
-            .set_rollout(stored.as_ref().map(|stored| stored.rollout.clone()));
+            .set_rollout(stored.clone().map(|stored| self.shown(stored)));
+        if !trusted {
+            memory.term = None;
+            return Err(trust::UNTRUSTED.to_owned());
+        }
         let needed = stored
             .as_ref()
             .map(|stored| &stored.rollout)
@@ -113,6 +138,7 @@ impl Rollouts {
         let Some(Stored {
             mut rollout,
             revision,
+            ..
         }) = stored.filter(|stored| stored.rollout.is_open())
         else {
             memory.term = None;

@@ -4,6 +4,7 @@ pub mod cluster;
 mod kept;
 pub mod record;
 mod remote;
+mod seal;
 
 pub use kept::{Changing, Kept, Release};
 pub use remote::Machines;

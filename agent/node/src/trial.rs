@@ -229,6 +229,13 @@ pub fn failed() -> Option<Condition> {
     ))
 }
 
+/// Returns the running version if the upgrade to it was started by an agent from before health
+/// windows and sealed rollout records. Such an agent records no health endpoints.
+pub fn upgraded_by_older_agent() -> Option<Version> {
+    let record = Record::last().filter(|record| record.before.healthy.is_none())?;
+    record.to.filter(|to| *to == release::running())
+}
+
 /// Whether this boot is a trial, or was one.
 pub fn is_one() -> bool {
     counted().is_some()

@@ -14,6 +14,7 @@ mod steer;
 mod step;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 pub use begin::{Asked, Order};
 pub use gate::{EXTENDED_GATES, Gate, GateState, GateTally};
@@ -25,3 +26,4 @@ pub use route::Goal;
 pub use seen::{Answer, Listed, Listing, NEEDED, Open, Report, Seen, Trial};
 pub use steer::Steer;
 pub use step::{Effect, Step, step};
+pub use trust::{SEALED_ROLLOUTS, Trust, TrustCheck};

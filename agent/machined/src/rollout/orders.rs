@@ -66,7 +66,7 @@ impl Rollouts {
 
     /// The cluster's last one.
     pub async fn last(&self) -> Result<Rollout, Status> {
-        Ok(Self::stored(&self.control_plane()?.1).await?.rollout)
+        Ok(self.shown(Self::stored(&self.control_plane()?.1).await?))
     }
 
     /// Describes what each of a rollout's gates finds now.
@@ -82,11 +82,13 @@ impl Rollouts {
     pub async fn steer(&self, steer: Steer, by: &str) -> Result<Rollout, Status> {
         let (_, client) = self.control_plane()?;
         for _ in 0..WRITES {
-            let Stored { rollout, revision } = Self::stored(&client).await?;
-            let rollout = rollout
+            let stored = Self::stored(&client).await?;
+            let rollout = stored
+                .rollout
+                .clone()
                 .steered(steer, by)
                 .map_err(Status::failed_precondition)?;
-            match record::write(&client, &rollout, Some(&revision)).await {
+            match record::update(&client, &rollout, &stored).await {
                 Err(RecordError::Changed) => {}
                 written => return written.map(|()| self.changed(rollout)).map_err(status),
             }

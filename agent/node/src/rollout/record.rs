@@ -6,11 +6,14 @@ use machine_plan::rollout::Rollout;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::seal;
 use crate::kube::{Error, KubeClient, Metadata, Patch};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "machined-rollout";
 const KEY: &str = "rollout.json";
+/// Older agents ignore this key, and leave an outdated seal when they change the record.
+const SEAL: &str = "seal";
 
 /// Why it was not read or written.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +38,8 @@ pub struct Stored {
     pub rollout: Rollout,
     /// Its resourceVersion.
     pub revision: String,
+    /// Whether the rollout is open and its record has a valid seal.
+    pub sealed: bool,
 }
 
 #[derive(Deserialize)]
@@ -54,24 +59,53 @@ pub async fn read(client: &KubeClient) -> Result<Option<Stored>, RecordError> {
         found => found?,
     };
     let text = found.data.get(KEY).map_or("", String::as_str);
+    let rollout = Rollout::read(text).map_err(RecordError::Unreadable)?;
+    let sealed = match found.data.get(SEAL) {
+        Some(found) if rollout.is_open() => seal::verify(client, text, found).await?,
+        _ => false,
+    };
     Ok(Some(Stored {
-        rollout: Rollout::read(text).map_err(RecordError::Unreadable)?,
+        rollout,
+        sealed,
         revision: found.metadata.resource_version.unwrap_or_default(),
     }))
 }
 
-/// Puts it in the place of that revision, or of none.
+/// Seals the record and stores it in place of that revision, or as a new record.
 pub async fn write(
     client: &KubeClient,
     rollout: &Rollout,
     revision: Option<&str>,
 ) -> Result<(), RecordError> {
+    store(client, rollout, revision, true).await
+}
+
+/// Replaces a record that was not checked. The new record is sealed only if `before` was, so that
+/// pausing or resuming a forged rollout does not make it valid.
+pub async fn update(
+    client: &KubeClient,
+    rollout: &Rollout,
+    before: &Stored,
+) -> Result<(), RecordError> {
+    store(client, rollout, Some(&before.revision), before.sealed).await
+}
+
+async fn store(
+    client: &KubeClient,
+    rollout: &Rollout,
+    revision: Option<&str>,
+    sealed: bool,
+) -> Result<(), RecordError> {
     let text = serde_json::to_string(rollout).map_err(|e| Error::Unreadable(e.to_string()))?;
+    let seal = match sealed {
+        true => Some(seal::seal(client, &text).await?),
+        false => None,
+    };
     let object = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": { "name": NAME, "resourceVersion": revision },
-        "data": { KEY: text },
+        "data": { KEY: text, SEAL: seal },
     });
     let written = match revision {
         None => client.post(CONFIG_MAPS, &object).await,

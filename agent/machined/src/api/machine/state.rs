@@ -6,6 +6,7 @@ use machine_node::ledger::{Generation, State};
 use machine_node::time::now_ms;
 use machine_node::{boot, facts, kernel_arguments, release};
 use machine_plan::machine_order::MachineVerb;
+use machine_plan::rollout::{EXTENDED_GATES, SEALED_ROLLOUTS};
 use machine_plan::until_boot::{Booted, UntilBoot, until_boot};
 use machined_proto::v1;
 use tonic::Status;
@@ -20,7 +21,7 @@ impl Machine {
         let current = self.parts.ledger.current();
         let config = current.as_ref().map(|entry| &entry.bundle.config);
         v1::VersionResponse {
-            features: vec![machine_plan::rollout::EXTENDED_GATES.to_owned()],
+            features: [EXTENDED_GATES, SEALED_ROLLOUTS].map(str::to_owned).into(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),

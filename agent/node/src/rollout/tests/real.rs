@@ -94,6 +94,15 @@ async fn changes_only_as_it_was_read(client: &KubeClient, rollout: Rollout) {
     assert_eq!(record::read(client).await.unwrap().unwrap().rollout, paused);
 
     let path = "/api/v1/namespaces/kube-system/configmaps/machined-rollout";
+    assert!(record::read(client).await.unwrap().unwrap().sealed);
+    // An older agent changes the record in the same way.
+    let forged = json!({ "data": { "rollout.json": serde_json::to_string(&rollout).unwrap() } });
+    client.patch(path, Patch::Merge, &forged).await.unwrap();
+    let forged = record::read(client).await.unwrap().unwrap();
+    assert!(!forged.sealed);
+    record::update(client, &paused, &forged).await.unwrap();
+    assert!(!record::read(client).await.unwrap().unwrap().sealed);
+
     client
         .patch(path, Patch::Merge, &json!({ "data": null }))
         .await

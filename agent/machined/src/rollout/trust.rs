@@ -1,0 +1,80 @@
+//! Applies [`TrustCheck`] to the stored rollout record, and asks the control planes when needed.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use machine_node::kube::KubeClient;
+use machine_node::ledger::Entry;
+use machine_node::rollout::record::Stored;
+use machine_node::rollout::{Machines, cluster};
+use machine_node::trial;
+use machine_plan::rollout::{Phase, Rollout, SEALED_ROLLOUTS, Trust, TrustCheck};
+
+/// The control planes are asked at most this often, because listing all nodes is expensive.
+const QUERY_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) const UNTRUSTED: &str = "the rollout's record has no valid seal, so it is not carried out. \
+    Unless a control plane with an older agent is restarting, the record was changed outside machinectl. \
+    Remove it, and start the rollout again: kubectl -n kube-system delete configmap machined-rollout";
+
+pub(super) struct RecordVerifier {
+    check: TrustCheck,
+    /// When the control planes were last asked, and whether one of them does not seal records.
+    older_agent: Option<(Instant, bool)>,
+}
+
+impl Default for RecordVerifier {
+    fn default() -> Self {
+        Self {
+            check: TrustCheck::new(trial::upgraded_by_older_agent()),
+            older_agent: None,
+        }
+    }
+}
+
+impl RecordVerifier {
+    /// Whether this control plane may act on the stored record.
+    pub async fn trusts(
+        &mut self,
+        entry: &Arc<Entry>,
+        client: &KubeClient,
+        stored: Option<&Stored>,
+    ) -> Result<bool, String> {
+        let open = stored.filter(|stored| stored.rollout.is_open());
+        if self
+            .check
+            .check(open.map(|open| (&open.rollout, open.sealed)))
+            == Trust::Trusted
+        {
+            return Ok(true);
+        }
+        match self.older_agent {
+            Some((asked, found)) if asked.elapsed() < QUERY_INTERVAL => Ok(found),
+            _ => {
+                let found = has_older_agent(entry, client).await?;
+                self.older_agent = Some((Instant::now(), found));
+                Ok(found)
+            }
+        }
+    }
+}
+
+/// The addresses come from the Node objects, because the record is not trusted.
+async fn has_older_agent(entry: &Arc<Entry>, client: &KubeClient) -> Result<bool, String> {
+    let (machines, listing) = (
+        Machines::new(entry)?,
+        cluster::list(client, Vec::new()).await?,
+    );
+    let listed = listing.machines.iter();
+    let answers = listed
+        .filter(|one| one.role.is_control_plane())
+        .map(|one| machines.supports((&one.name, one.role, one.address), SEALED_ROLLOUTS));
+    Ok(join_all(answers).await.contains(&Ok(false)))
+}
+
+/// Returns an untrusted rollout as status commands show it.
+pub(super) fn held(mut rollout: Rollout) -> Rollout {
+    (rollout.phase, rollout.message) = (Phase::Held, UNTRUSTED.to_owned());
+    rollout
+}

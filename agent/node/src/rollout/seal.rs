@@ -1,0 +1,71 @@
+//! Seals a rollout record with an HMAC.
+//!
+//! The key is random and kept in a Secret, so it survives the rotation of any CA. Whoever can read
+//! or write Secrets in `kube-system` controls the cluster anyway.
+
+use aws_lc_rs::hmac;
+use data_encoding::BASE64;
+use machine_pki::Secret;
+use serde::Deserialize;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use crate::kube::{Error, KubeClient};
+
+const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+const NAME: &str = "machined-rollout-key";
+
+#[derive(Deserialize)]
+struct KeySecret {
+    data: KeyData,
+}
+
+#[derive(Deserialize)]
+struct KeyData {
+    key: Secret,
+}
+
+/// Returns the seal of a record's text. The first call in a cluster creates the key.
+pub(super) async fn seal(client: &KubeClient, text: &str) -> Result<String, Error> {
+    let key = match read_key(client).await {
+        Err(Error::Refused { code: 404, .. }) => {
+            create_key(client).await?;
+            read_key(client).await?
+        }
+        key => key?,
+    };
+    Ok(BASE64.encode(hmac::sign(&key, text.as_bytes()).as_ref()))
+}
+
+/// Whether `seal` is the seal of this text.
+pub(super) async fn verify(client: &KubeClient, text: &str, seal: &str) -> Result<bool, Error> {
+    let Ok(tag) = BASE64.decode(seal.as_bytes()) else {
+        return Ok(false);
+    };
+    match read_key(client).await {
+        Err(Error::Refused { code: 404, .. }) => Ok(false),
+        key => Ok(hmac::verify(&key?, text.as_bytes(), &tag).is_ok()),
+    }
+}
+
+async fn read_key(client: &KubeClient) -> Result<hmac::Key, Error> {
+    let secret: KeySecret = client.get(&format!("{SECRETS}/{NAME}")).await?;
+    let encoded = secret.data.key.expose().as_bytes();
+    Ok(hmac::Key::new(hmac::HMAC_SHA256, encoded))
+}
+
+async fn create_key(client: &KubeClient) -> Result<(), Error> {
+    let key = Zeroizing::new(rand::random::<[u8; 32]>());
+    let secret = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": { "name": NAME },
+        "immutable": true,
+        "data": { "key": BASE64.encode(&*key) },
+    });
+    match client.post(SECRETS, &secret).await {
+        // Another control plane has just created it.
+        Err(Error::Refused { code: 409, .. }) => Ok(()),
+        created => created,
+    }
+}

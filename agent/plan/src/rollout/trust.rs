@@ -1,0 +1,68 @@
+//! Decides whether a control plane acts on a rollout record.
+//!
+//! Agents seal the records that they write, because add-ons may be allowed to write ConfigMaps in
+//! `kube-system`. Older agents do not seal them, and a rollout has to finish while both kinds lead it.
+
+use super::Rollout;
+use crate::release::Version;
+
+/// The feature that an agent reports if it seals rollout records.
+pub const SEALED_ROLLOUTS: &str = "sealed-rollouts";
+
+/// The result of checking an open rollout's record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trust {
+    /// The record may be acted on.
+    Trusted,
+    /// The record may be acted on only if some control plane runs an agent that does not seal.
+    OnlyWithOlderAgent,
+}
+
+/// Tracks whether this machine may still be in the rollout that replaced its older agent.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TrustCheck {
+    upgraded_to: Option<Version>,
+}
+
+impl TrustCheck {
+    /// `upgraded_to` is the running version, if an agent that does not seal started the upgrade to it.
+    pub const fn new(upgraded_to: Option<Version>) -> Self {
+        Self { upgraded_to }
+    }
+
+    /// Checks the open rollout, if there is one, and whether its record has a valid seal.
+    pub fn check(&mut self, open: Option<(&Rollout, bool)>) -> Trust {
+        match open {
+            Some((rollout, false)) if self.upgraded_to == Some(rollout.version) => Trust::Trusted,
+            Some((_, false)) => Trust::OnlyWithOlderAgent,
+            // The older agent's record has been sealed or has ended, so the exception ends too.
+            Some((_, true)) | None => {
+                self.upgraded_to = None;
+                Trust::Trusted
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsealed_record_is_trusted_only_right_after_the_upgrade_from_an_older_agent() {
+        let rollout = Rollout::read(include_str!("tests/format-1.json")).unwrap();
+        let (sealed, unsealed) = (Some((&rollout, true)), Some((&rollout, false)));
+        for upgraded_to in [None, Some("99.0.0".parse().unwrap())] {
+            let mut check = TrustCheck::new(upgraded_to);
+            assert_eq!(check.check(unsealed), Trust::OnlyWithOlderAgent);
+            assert_eq!(check.check(sealed), Trust::Trusted);
+        }
+        for ends_the_exception in [sealed, None] {
+            let mut check = TrustCheck::new(Some(rollout.version));
+            assert_eq!(check.check(unsealed), Trust::Trusted);
+            assert_eq!(check.check(unsealed), Trust::Trusted);
+            check.check(ends_the_exception);
+            assert_eq!(check.check(unsealed), Trust::OnlyWithOlderAgent);
+        }
+    }
+}
