@@ -144,6 +144,19 @@ impl Audit {
         done
     }
 
+    /// Logs a change that has been made. The call fails if the line cannot be written.
+    pub async fn confirm(&self, record: Record) -> Result<(), Status> {
+        let generation = record
+            .generation
+            .map(|number| format!(" as generation {number}"));
+        self.append(record).await.map_err(|error| {
+            let generation = generation.unwrap_or_default();
+            Status::internal(format!(
+                "it was done{generation}, but the audit log failed: {error}"
+            ))
+        })
+    }
+
     /// Writes a line about a call that its caller may not make, unless there are too many.
     pub async fn refuse(&self, mut record: Record) {
         let refusals = self.0.refusals.lock();

@@ -25,7 +25,7 @@ pub(super) struct Rollouts(pub Parts);
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Rollouts {
-    /// It holds also where the audit log cannot be written: a full disk must not keep a rollout from being ended.
+    /// Pausing and aborting succeed even if the audit log cannot be written: a full disk must not keep a rollout running.
     async fn steer<T>(
         &self,
         request: Request<T>,
@@ -40,7 +40,10 @@ impl Rollouts {
                 Ok(rollout) => record.object(rollout.version.to_string()),
                 Err(status) => record.refused(status),
             };
-            parts.audit.note(record).await;
+            match (&steered, steer) {
+                (Ok(_), Steer::Resume { .. }) => parts.audit.confirm(record).await?,
+                _ => parts.audit.note(record).await,
+            }
             Ok(Response::new(messages::rollout(&steered?)))
         })
         .await
@@ -120,9 +123,16 @@ impl RolloutService for Rollouts {
                 Ok(_) => record,
                 Err(status) => record.refused(status),
             };
-            if !head.dry_run {
-                parts.audit.note(record).await;
-            }
+            let started = match started {
+                _ if head.dry_run => started,
+                Ok(Started::New(_) | Started::Open(_)) => {
+                    parts.audit.confirm(record).await.and(started)
+                }
+                _ => {
+                    parts.audit.note(record).await;
+                    started
+                }
+            };
             let gates = match &started {
                 Ok(Started::New(rollout) | Started::Open(rollout)) if head.dry_run => {
                     parts.rollouts.describe_gates(rollout).await

@@ -84,6 +84,7 @@ impl Term {
         let (release, now) = (rollouts.kept.open(&before.digest), Instant::now());
         let mut seen = Seen {
             now: now_ms() / 1000,
+            clock_unconfirmed: !machine_node::clock::synchronized(),
             passed: self.looked.map_or(Duration::ZERO, |looked| now - looked),
             listing: listing.ok().flatten(),
             answers: self.answers.clone(),

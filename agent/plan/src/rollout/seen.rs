@@ -33,6 +33,8 @@ const SOME: usize = 16;
 pub struct Seen {
     /// Unix seconds.
     pub now: i64,
+    /// Whether no time server has confirmed the leader's clock since it booted.
+    pub clock_unconfirmed: bool,
     /// Since this leader's last look that was written down.
     pub passed: Duration,
     /// Who belongs to the cluster, where that was asked.

@@ -85,7 +85,7 @@ impl Rollout {
                     last.part.version(last.minor)
                 );
             }
-            (Phase::Done, None) if !self.offers.is_empty() => {
+            (Phase::Done, None) if are_version_flags(&self.offers) => {
                 return format!(
                     "this version has later minors: machinectl rollout start {}",
                     self.offers
@@ -105,4 +105,12 @@ impl Rollout {
         }
         .to_owned()
     }
+}
+
+/// The record's text goes into a command that people paste into a shell, so it must be nothing but these flags.
+fn are_version_flags(text: &str) -> bool {
+    let is_version = |word: &str| word.bytes().all(|byte| b"v.0123456789".contains(&byte));
+    let mut words = text.split(' ');
+    !text.is_empty()
+        && words.all(|word| ["--etcd", "--kubernetes"].contains(&word) || is_version(word))
 }

@@ -74,7 +74,13 @@ pub fn step(before: &Rollout, seen: &Seen) -> Step {
     if step.rollout.phase.goes_on() {
         step.rollout.go_on_to_next_step();
         step.prepare(seen);
-        let (phase, message) = step.begin(seen);
+        let (phase, mut message) = step.begin(seen);
+        if seen.clock_unconfirmed && !before.options.hours.is_empty() {
+            let leader = &before.leader;
+            message += &format!(
+                " (warning: --hours uses the clock of {leader}, which no time server has confirmed)"
+            );
+        }
         (step.rollout.phase, step.rollout.message) = (phase, clipped(&message));
     }
     step

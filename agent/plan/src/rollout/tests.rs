@@ -375,6 +375,22 @@ fn gates_hours_and_a_missing_control_plane_hold_it_for_as_long_as_they_last() {
 }
 
 #[test]
+fn maintenance_window_warns_about_an_unconfirmed_clock() {
+    let seen = Seen {
+        clock_unconfirmed: true,
+        ..Seen::default()
+    };
+    for (hours, warns) in [(vec!["Wed".parse().unwrap()], true), (vec![], false)] {
+        let world = small(Options {
+            hours,
+            ..Options::default()
+        });
+        let message = step(&world.record, &seen).rollout.message;
+        assert_eq!(message.contains("no time server"), warns, "{message}");
+    }
+}
+
+#[test]
 fn a_pause_lets_machines_finish_and_an_abort_calls_their_drains_off() {
     let mut world = small(Options::default());
     world.until(|world| world.ordered.len() == 2);

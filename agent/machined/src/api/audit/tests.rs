@@ -12,6 +12,19 @@ fn record() -> Record {
 }
 
 #[tokio::test]
+async fn change_is_not_confirmed_without_its_line() {
+    let directory = tempfile::tempdir().unwrap();
+    let audit = Audit::new(directory.path(), Arc::new(Board::default()));
+    let error = audit.confirm(record()).await.unwrap_err();
+    assert!(
+        error
+            .message()
+            .contains("done as generation 7, but the audit log failed"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
 async fn a_line_is_one_json_object_and_an_event() {
     let directory = tempfile::tempdir().unwrap();
     let (path, board) = (

@@ -42,17 +42,11 @@ impl Machine {
                 Err(status)
             }
             Ok(value) => {
-                let generation = generation(&value);
-                let record = match generation {
+                let record = match generation(&value) {
                     Some(generation) => record.generation(generation),
                     None => record,
                 };
-                audit.append(record).await.map_err(|e| {
-                    let done = generation
-                        .map(|g| format!(" as generation {g}"))
-                        .unwrap_or_default();
-                    Status::internal(format!("it was done{done}, but the audit log failed: {e}"))
-                })?;
+                audit.confirm(record).await?;
                 Ok(value)
             }
         }

@@ -146,6 +146,16 @@ fn a_minor_that_is_not_there_or_behind_is_refused() {
 }
 
 #[test]
+fn only_version_flags_from_the_record_are_offered_as_a_command() {
+    let mut rollout = Rollout::read(include_str!("format-1.json")).unwrap();
+    rollout.phase = Phase::Done;
+    rollout.offers = "--etcd 3.7 --kubernetes v1.37".to_owned();
+    assert!(rollout.next_step().ends_with(&rollout.offers));
+    rollout.offers += "; cat secrets.yaml";
+    assert_eq!(rollout.next_step(), "");
+}
+
+#[test]
 fn a_record_of_format_2_is_read_for_ever() {
     let text = include_str!("format-1.json").replacen("{", r#"{"steps": [{"part": "etcd", "minor": 7}, {"part": "api-server", "minor": 36},
         {"part": "controllers", "minor": 36}, {"part": "kubelet", "minor": 36}], "opened": 2, "offers": "","#, 1);
