@@ -127,6 +127,22 @@ fn text<'a>(texts: &'a [(String, String)], end: &str) -> &'a str {
     &found.unwrap_or_else(|| panic!("no {end} in {names:?}")).1
 }
 
+/// The fake machine removes secrets only if the request asks for that, as older agents do.
+#[test]
+fn logs_of_an_older_agent_have_no_secrets() {
+    let desk = Desk::new();
+    let (port, _) = desk.machine();
+    let home = desk.home.path();
+    let add = format!("context add demo --secrets secrets.yaml -n cp1=127.0.0.1:{port}");
+    run(home, &add);
+    let secret = desk.secrets.values().next().unwrap().expose();
+    let secret = secret.lines().max_by_key(|line| line.len()).unwrap();
+    for (command, shown) in [("logs kubelet", false), ("dmesg", false), ("dmesg --raw", true)] {
+        let (code, out, err) = run(home, command);
+        assert_eq!((code, out.contains(secret)), (0, shown), "{command}: {err}");
+    }
+}
+
 #[test]
 fn an_archive_has_all_that_helps_and_no_secret() {
     let desk = Desk::new();

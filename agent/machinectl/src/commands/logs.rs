@@ -23,14 +23,27 @@ pub(super) async fn run(common: &Common, args: LogsArgs) -> Result<(), Failure> 
         since_ms: since.transpose().map_err(Failure::usage)?.unwrap_or(0),
         tail: args.tail,
         boot: args.boot,
-        redact: false,
+        // Some older agents remove secrets only if this is set.
+        redact: !args.raw,
         raw: args.raw,
     };
     streams::show(
         session,
         session.targets()?,
         "logs",
-        |mut machine| async move { machine.logs(request.clone()).await },
+        |mut machine| async move {
+            if request.redact && !everything {
+                // An agent reports an unknown unit only without `redact`. This stream is not read.
+                let probe = LogsRequest {
+                    redact: false,
+                    follow: false,
+                    tail: 1,
+                    ..request.clone()
+                };
+                machine.logs(probe).await?;
+            }
+            machine.logs(request.clone()).await
+        },
         |node, line| Some(text(node, line, everything)),
     )
     .await
@@ -46,7 +59,7 @@ pub(super) async fn dmesg(common: &Common, follow: bool, raw: bool) -> Result<()
         |mut machine| async move {
             let request = DmesgRequest {
                 follow,
-                redact: false,
+                redact: !raw,
                 raw,
             };
             machine.dmesg(request).await

@@ -32,9 +32,7 @@ impl Shown {
 
     fn veil(&self, value: &mut Value) {
         match value {
-            Value::String(text) if is_digest(text) => {
-                *text = digest(&[&self.0, text.as_bytes()].concat());
-            }
+            Value::String(text) => *text = self.veil_digests(text),
             Value::Array(all) => all.iter_mut().for_each(|one| self.veil(one)),
             Value::Object(fields) => {
                 let fields = fields.iter_mut();
@@ -44,10 +42,21 @@ impl Shown {
             _ => {}
         }
     }
-}
 
-fn is_digest(text: &str) -> bool {
-    text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+    /// Replaces each digest in a text, such as kubelet's inputs `DIGEST by token`. An image's `sha256:` digest is public.
+    fn veil_digests(&self, text: &str) -> String {
+        let mut veiled = String::with_capacity(text.len());
+        for piece in text.split_inclusive(|c: char| !c.is_ascii_hexdigit()) {
+            let digits = piece.trim_end_matches(|c: char| !c.is_ascii_hexdigit());
+            if digits.len() == LENGTH && !veiled.ends_with("sha256:") {
+                veiled += &digest(&[&self.0, digits.as_bytes()].concat());
+                veiled += &piece[LENGTH..];
+            } else {
+                veiled += piece;
+            }
+        }
+        veiled
+    }
 }
 
 #[cfg(test)]
@@ -55,6 +64,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn digest_inside_a_text_is_hidden_too() {
+        let (shown, inputs) = (Shown::new(), digest(b"harbour"));
+        let veiled = shown.veil_digests(&inputs);
+        assert_ne!(veiled, inputs);
+        let text = shown.json(Some(&format!("é {inputs} by token"))).unwrap();
+        assert_eq!(text, format!("\"é {veiled} by token\""));
+        let image = format!("pause@sha256:{inputs}");
+        assert_eq!(shown.veil_digests(&image), image);
+    }
 
     #[test]
     fn what_is_the_same_is_shown_as_the_same_in_one_run_alone() {
