@@ -6,7 +6,7 @@
 
 use machine_config::Role;
 
-use super::etcd_address::{begun, lacks_address, listed_elsewhere, moved, there};
+use super::etcd_address::{begun, cloned, lacks_address, listed_elsewhere, moved, there};
 use super::etcd_apart::{alone, external_etcd};
 use super::etcd_bootstrap::bootstrap;
 use super::etcd_members::{find, promotion};
@@ -210,6 +210,10 @@ fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile)
     let own = members.and_then(|all| begun(look, all).or_else(|| added_again(look, joined?, all)));
     if let Some(left_behind) = left_behind(look, joined, members.map(Vec::as_slice), own) {
         return left_behind;
+    }
+    let stopped = own.filter(|_| !runs(look, manifest));
+    if let Some(copy) = stopped.and_then(|own| cloned(look, own)) {
+        return copy;
     }
     let keep = |membership| Verdict::act(vec![Action::KeepMembership { membership }]);
     let voter = match (joined, members, own) {

@@ -39,6 +39,23 @@ pub(super) fn there(look: &Look<'_>, own: &Member) -> bool {
     !look.observed.etcd.member_at_old_address && own.answers()
 }
 
+/// Blocks a machine whose disk is a copy of a running member's. Call this only while etcd is not
+/// running here: a member that answers at another machine's address is then the original.
+pub(super) fn cloned(look: &Look<'_>, own: &Member) -> Option<Verdict> {
+    let address = own.address()?;
+    let elsewhere = !look.observed.host.addresses.contains(&address)
+        && !own.peer_urls.contains(&look.desired.etcd.peer_url);
+    (elsewhere && own.answers()).then(|| {
+        Verdict::blocked(
+            format!(
+                "etcd is not started: its member {} is running at {address}, so this machine's disk is a copy of that machine's",
+                own.shown()
+            ),
+            "delete this copy, and clone only machines that never had a config; to move the member here instead, turn the original off",
+        )
+    })
+}
+
 /// The cluster looks for this machine's member where it is no more, or soon will be: it is told before
 /// the manifest is changed, so that a power cut in between leaves only that to be done.
 pub(super) fn moved(look: &Look<'_>, members: &[Member], own: &Member) -> Option<Verdict> {

@@ -216,6 +216,15 @@ fn who_is_where_a_machine_was_says_nothing_of_its_data() {
 }
 
 #[test]
+fn clone_of_a_running_control_plane_does_not_take_its_member() {
+    let verdict = |own| told(HERE, Some(true), No, &[own, "b cp2 b 100", "c cp3 c 100"]);
+    let said = verdict("a own 192.0.2.77 100");
+    assert!(said.contains("is running at 192.0.2.77"), "{said}");
+    let said = verdict("a own 192.0.2.77 -");
+    assert!(said.starts_with("list etcd member own (a)"), "{said}");
+}
+
+#[test]
 fn a_learner_is_never_listed_elsewhere() {
     let others = ["b cp2 b 100", "c cp3 c 100"];
     for (file, own, expected) in [
