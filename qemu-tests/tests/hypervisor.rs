@@ -40,7 +40,23 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
     let state = hypervisor.ask("guest-fsfreeze-status", &none)?;
     ensure!(state == "thawed", "{state}");
 
+    // A volume that is stored on /var and has unwritten data, and a later bind mount of /var, as a pod's subPath makes.
+    let volume = "mkdir /var/volume /var/subpath && truncate -s 32M /var/volume.img && mkfs.ext4 -q /var/volume.img && \
+                  mount -o loop /var/volume.img /var/volume && mount --bind /var/subpath /var/subpath && echo data >/var/volume/file";
+    machine.sh(volume, 120)?;
     ensure!(hypervisor.back_up(&shop.path().join("copy.qcow2"))? == 2);
+    machine.sh(
+        "touch /var/volume/thawed && umount /var/subpath /var/volume",
+        60,
+    )?;
+    let not_killed_again = "systemctl show -P NRestarts qemu-guest-agent | grep -x 1";
+    machine.sh(not_killed_again, 30)?;
+    let trimmed = hypervisor.ask("guest-fstrim", &none)?;
+    ensure!(trimmed.to_string().contains("/var/lib/etcd"), "{trimmed}");
+    machine.sh(
+        "systemctl is-active fstrim.timer && systemctl start fstrim.service",
+        120,
+    )?;
     // A thaw allows again what a freeze has forbidden, and no more.
     nothing_else_is_allowed(&mut hypervisor)?;
     machine.sh("! systemctl is-active machined-thaw", 30)?;
@@ -65,7 +81,7 @@ fn nothing_else_is_allowed(hypervisor: &mut Hypervisor) -> anyhow::Result<()> {
     let allowed = commands.iter().filter(|command| command["enabled"] == true);
     let mut allowed: Vec<_> = allowed.filter_map(|one| one["name"].as_str()).collect();
     allowed.sort_unstable();
-    let listed = "guest-fsfreeze-freeze guest-fsfreeze-freeze-list guest-fsfreeze-status guest-fsfreeze-thaw guest-get-time guest-info \
+    let listed = "guest-fsfreeze-freeze guest-fsfreeze-freeze-list guest-fsfreeze-status guest-fsfreeze-thaw guest-fstrim guest-get-time guest-info \
                   guest-network-get-interfaces guest-ping guest-set-time guest-shutdown guest-sync guest-sync-delimited";
     ensure!(allowed.join(" ") == listed, "{allowed:?}");
     for command in ["guest-exec", "guest-file-open"] {
