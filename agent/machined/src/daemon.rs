@@ -145,6 +145,11 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
     if let Some(condition) = trial::failed() {
         board.set_conditions(Source::Boot, vec![condition]);
     }
+    if let Some(version) = trial::kept_unchecked() {
+        let message = "was kept without health checks, because the boot loader could not count its boot; \
+                       check that the boot partition is writable";
+        board.emit("upgrade", format!("version {version}"), message);
+    }
     let wake = Wake::default();
     let systemd = Systemd::default();
     let orders = orders(&state.join("ledger"), Arc::clone(&board), wake.clone());

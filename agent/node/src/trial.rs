@@ -172,6 +172,11 @@ impl Record {
         durable::replace(path, &bytes, 0o600).with_context(|| format!("write {}", path.display()))
     }
 
+    /// Whether the machine has restarted since this trial was requested, and the trial has not run.
+    fn never_ran(&self, boot: &str) -> bool {
+        self.boot != boot && self.starts == 0 && self.outcome.is_none()
+    }
+
     /// Below which version nobody goes back.
     pub fn floor(&self) -> Version {
         match &self.outcome {
@@ -227,6 +232,13 @@ pub fn failed() -> Option<Condition> {
         object,
         format!("this machine went back to {}: {}", record.from, outcome.why),
     ))
+}
+
+/// Returns the running version if it was kept without health checks. This happens if the firmware
+/// cannot rename the boot entry, because the boot loader then does not count the boot.
+pub fn kept_unchecked() -> Option<Version> {
+    let record = Record::last().filter(|record| record.never_ran(&boot::boot_id()))?;
+    record.to.filter(|to| *to == release::running() && !is_one())
 }
 
 /// Returns the running version if the upgrade to it was started by an agent from before health
@@ -398,6 +410,7 @@ mod tests {
         durable::replace(&path, text.as_bytes(), 0o600).unwrap();
         let read = Record::read(&path).unwrap();
         assert_eq!(read, record);
+        assert!(record.never_ran("two") && !record.never_ran("one"));
 
         let outcome =
             |running: &str, tried| record.clone().seen_by(version(running), tried).outcome;
