@@ -12,6 +12,7 @@ use machine_node::journal::Journal;
 use machine_node::kubelet::CertificateRequests;
 use machine_node::ledger::Ledger;
 use machine_node::orders::Orders;
+use machine_node::reset::not_wiped;
 use machine_node::rollout::Kept;
 use machine_node::systemd::Systemd;
 use machine_node::{LEAVING, NOTES, Node, Tell, boot, devices, files, image, trial};
@@ -142,9 +143,8 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
     let asked = Arc::<CertificateRequests>::default();
     let identity = Identity::new(&entry, state, Arc::clone(&asked), Arc::clone(&board))?;
     let front = Arc::clone(&identity.front);
-    if let Some(condition) = trial::failed() {
-        board.set_conditions(Source::Boot, vec![condition]);
-    }
+    let of_this_boot = trial::failed().into_iter().chain(not_wiped::condition());
+    board.set_conditions(Source::Boot, of_this_boot.collect());
     if let Some(version) = trial::kept_unchecked() {
         let message = "was kept without health checks, because the boot loader could not count its boot; \
                        check that the boot partition is writable";

@@ -57,6 +57,8 @@ pub enum Kind {
     BackupFailed,
     /// Another version of this system did not prove itself.
     UpgradeFailed,
+    /// The last reset could not wipe a disk.
+    DiskNotWiped,
     /// An action failed; it is tried again.
     StageFailed,
 }
@@ -64,7 +66,7 @@ pub enum Kind {
 impl Kind {
     /// All of them.
     #[cfg(test)]
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::StateUnreadable,
@@ -88,6 +90,7 @@ impl Kind {
         Self::SettingsRefused,
         Self::BackupFailed,
         Self::UpgradeFailed,
+        Self::DiskNotWiped,
         Self::StageFailed,
     ];
 
@@ -117,6 +120,7 @@ impl Kind {
             Self::SettingsRefused => "settings-refused",
             Self::BackupFailed => "backup-failed",
             Self::UpgradeFailed => "upgrade-failed",
+            Self::DiskNotWiped => "disk-not-wiped",
             Self::StageFailed => "stage-failed",
         }
     }
@@ -170,6 +174,9 @@ impl Kind {
             Self::BackupFailed => "it is tried again; see machinectl logs machined-etcd-backup",
             Self::UpgradeFailed => {
                 "the version before runs; see machinectl logs --boot=-1, and upgrade to another one"
+            }
+            Self::DiskNotWiped => {
+                "the disk still has its data: reset again with --disk SERIAL, or erase it elsewhere"
             }
             Self::StageFailed => "it is tried again; see machinectl events",
         }

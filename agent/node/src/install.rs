@@ -5,7 +5,7 @@ mod fat;
 mod layout;
 pub mod medium;
 mod renew;
-mod state;
+pub(crate) mod state;
 mod sync_time;
 mod write;
 

@@ -2,6 +2,7 @@
 //! name. By that name the initrd has the next start wipe it before anything is mounted; it gets its own back last.
 
 pub mod node;
+pub mod not_wiped;
 mod wipe;
 
 use std::path::Path;

@@ -34,7 +34,8 @@ pub fn read<T>(
     mounted(partition, MountFlags::RDONLY, look)
 }
 
-fn mounted<T>(
+/// Mounts a state partition while `work` runs. Blocks.
+pub fn mounted<T>(
     partition: &Path,
     flags: MountFlags,
     work: impl FnOnce(&Path) -> anyhow::Result<T>,

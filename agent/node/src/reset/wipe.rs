@@ -11,6 +11,7 @@ use machine_plan::disks::{Disk, Size};
 use machine_plan::reset::Wipe;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
+use super::not_wiped::NotWiped;
 use super::{DOOMED, RECORD, STATE, call_state, state};
 use crate::boot_loader::esp::{self, Esp};
 use crate::disks::table;
@@ -43,7 +44,7 @@ enum Step {
     Finish,
 }
 
-fn tell(what: &str) {
+pub(super) fn tell(what: &str) {
     tracing::info!("reset: {what}");
     boot::console(&format!("machined: reset: {what}"));
 }
@@ -52,8 +53,9 @@ pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
     if state(disk).await?.name != DOOMED {
         return Ok(());
     }
+    let mut not_wiped = NotWiped::default();
     let wipe = in_esp(ordered).await.unwrap_or_else(|error| {
-        tell(&format!("only the state partition is wiped: {error:#}"));
+        not_wiped.add(format!("anything but the state partition: {error:#}"));
         Wipe::default()
     });
     if let Err(error) = release::forget_others(disk).await {
@@ -63,8 +65,9 @@ pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
     }
     firmware::forget_choices();
     firmware::forget(firmware::SENT);
-    for step in steps(disk, &wipe, &others(&wipe).await).await? {
-        take(disk, &step, wipe.quick).await?;
+    let found = others(&wipe, &mut not_wiped).await;
+    for step in steps(disk, &wipe, &found).await? {
+        take(disk, &step, wipe.quick, &mut not_wiped).await?;
     }
     // It says nothing any more.
     let _ = in_esp(|root| Ok(durable::remove(&root.join(RECORD))?)).await;
@@ -86,7 +89,7 @@ fn ordered(root: &Path) -> anyhow::Result<Wipe> {
 }
 
 /// The further disks, as they are called in this start.
-async fn others(wipe: &Wipe) -> Vec<Disk> {
+async fn others(wipe: &Wipe, not_wiped: &mut NotWiped) -> Vec<Disk> {
     let began = Instant::now();
     while !wipe.disks.is_empty() {
         let all = disks::list().await.unwrap_or_default();
@@ -99,10 +102,8 @@ async fn others(wipe: &Wipe) -> Vec<Disk> {
             .peekable();
         if missing.peek().is_none() || began.elapsed() >= APPEARS {
             missing.for_each(|id| {
-                tell(&format!(
-                    "NOT wiped, for it is not found or not free: disk {} {}",
-                    id.serial, id.wwn
-                ))
+                let names = format!("{} {}", id.serial, id.wwn);
+                not_wiped.add(format!("disk {} is missing or in use", names.trim()));
             });
             return wipe.disks.iter().filter_map(found).cloned().collect();
         }
@@ -144,11 +145,16 @@ async fn steps(disk: &Path, wipe: &Wipe, others: &[Disk]) -> anyhow::Result<Vec<
     Ok(steps)
 }
 
-async fn take(disk: &Path, step: &Step, quick: bool) -> anyhow::Result<()> {
+async fn take(
+    disk: &Path,
+    step: &Step,
+    quick: bool,
+    not_wiped: &mut NotWiped,
+) -> anyhow::Result<()> {
     match step {
         Step::Other(device) => {
             if let Err(error) = erase(device, quick).await {
-                tell(&format!("NOT wiped: {error:#}"));
+                not_wiped.add(format!("{error:#}"));
             }
             Ok(())
         }
@@ -177,7 +183,13 @@ async fn take(disk: &Path, step: &Step, quick: bool) -> anyhow::Result<()> {
                 .await
                 .map(drop)
         }
-        Step::Finish => call_state(disk, STATE).await,
+        Step::Finish => {
+            // Before the partition is renamed: after a power cut, the wipe then runs and reports again.
+            if let Err(error) = not_wiped.store(&state(disk).await?.node) {
+                tell(&format!("cannot record what was not wiped: {error:#}"));
+            }
+            call_state(disk, STATE).await
+        }
     }
 }
 

@@ -75,7 +75,9 @@ mod real {
                 own.know();
                 let all = steps(own.path(), &wipe, &[seen(&other)]).await.unwrap();
                 for step in &all[..cut] {
-                    take(own.path(), step, quick).await.unwrap();
+                    take(own.path(), step, quick, &mut NotWiped::default())
+                        .await
+                        .unwrap();
                 }
                 let whole = cut == all.len();
                 assert_eq!(
@@ -84,7 +86,9 @@ mod real {
                     "after {cut} of {all:?}"
                 );
                 for step in all.iter().filter(|_| !whole) {
-                    take(own.path(), step, quick).await.unwrap();
+                    take(own.path(), step, quick, &mut NotWiped::default())
+                        .await
+                        .unwrap();
                 }
                 let labels: Vec<_> = own.parts().iter().map(|part| label(part)).collect();
                 assert_eq!(
@@ -104,6 +108,26 @@ mod real {
                 }
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_disk_that_cannot_be_wiped_is_reported_for_one_boot() {
+        let (own, run) = (used(OWN), tempfile::tempdir().unwrap());
+        let mut not_wiped = NotWiped::default();
+        for step in [Step::Other("/dev/gone".into()), Step::Finish] {
+            take(own.path(), &step, true, &mut not_wiped).await.unwrap();
+        }
+        let partition = state(own.path()).await.unwrap().node;
+        let found =
+            crate::install::state::mounted(&partition, rustix::mount::MountFlags::empty(), |var| {
+                let stored = var.join("lib/machined-not-wiped");
+                let report =
+                    |boot| crate::reset::not_wiped::reported(&stored, &run.path().join(boot));
+                Ok(["first", "first", "second"].map(report))
+            });
+        let [first, after_agent_restart, after_reboot] = found.unwrap();
+        assert!(first.as_ref().unwrap().message.contains("/dev/gone"));
+        assert_eq!((after_agent_restart, after_reboot), (first, None));
     }
 
     #[tokio::test]
