@@ -30,6 +30,9 @@ pub struct Medium {
     /// Whether it puts its system onto disks that have an earlier one.
     #[serde(default)]
     pub renew: bool,
+    /// Whether `renew` also replaces a later version.
+    #[serde(default)]
+    pub downgrade: bool,
 }
 
 /// A document, and for which machine.
@@ -54,6 +57,7 @@ impl Medium {
             "enrolment": self.enrolment.as_ref().map(Secret::expose),
             "machines": machines.collect::<Vec<_>>(),
             "renew": self.renew,
+            "downgrade": self.downgrade,
         });
         let text = Secret::new(text.to_string());
         (text.expose().len() <= PLACE - MARKERS[0].len()).then_some(text)
@@ -140,11 +144,12 @@ mod tests {
                 document(Some("S-1"), "b"),
             ],
             renew: true,
+            downgrade: true,
         };
         let text = medium.to_text().unwrap();
         let medium = Medium::read(&place(text.expose())).unwrap();
         assert_eq!(medium.enrolment.as_ref().unwrap().expose(), "bundle\n");
-        assert!(medium.renew && !Medium::read(&place("{}")).unwrap().renew);
+        assert!(medium.renew && medium.downgrade && !Medium::read(&place("{}")).unwrap().renew);
         let of = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
             medium

@@ -137,7 +137,11 @@ fn logs_of_an_older_agent_have_no_secrets() {
     run(home, &add);
     let secret = desk.secrets.values().next().unwrap().expose();
     let secret = secret.lines().max_by_key(|line| line.len()).unwrap();
-    for (command, shown) in [("logs kubelet", false), ("dmesg", false), ("dmesg --raw", true)] {
+    for (command, shown) in [
+        ("logs kubelet", false),
+        ("dmesg", false),
+        ("dmesg --raw", true),
+    ] {
         let (code, out, err) = run(home, command);
         assert_eq!((code, out.contains(secret)), (0, shown), "{command}: {err}");
     }

@@ -12,6 +12,7 @@ use std::str::FromStr;
 use anyhow::{Context, ensure};
 use machine_plan::minors::Has;
 use machine_plan::release::{LastTrial, Manifest, Slots, Version};
+use machine_plan::renewal::SlotHistory;
 use machine_plan::starts::{self, Start, What};
 use machine_plan::trial::Works;
 use serde::{Deserialize, Serialize};
@@ -143,6 +144,22 @@ impl System {
             .as_ref()
             .filter(|trial| trial.outcome.is_none())
             .and_then(|trial| trial.to)
+    }
+}
+
+/// Reads the slots' history from a state partition that is mounted at `var`.
+pub(crate) fn slot_history(var: &Path) -> SlotHistory {
+    let below = |path: &str| var.join(path.trim_start_matches("/var/"));
+    let trial = Record::read(&below(trial::RECORD)).unwrap_or_default();
+    let staged = read::<Manifest>(below(FOLDER).join(READY)).ok();
+    let (kept, on_trial) = match (&trial.outcome, trial.to) {
+        (Some(outcome), Some(to)) => (Some(if outcome.kept { to } else { trial.from }), false),
+        (_, to) => (None, to.is_some()),
+    };
+    SlotHistory {
+        kept,
+        staged: staged.map(|staged| staged.version).filter(|_| !on_trial),
+        floor: trial.floor(),
     }
 }
 

@@ -25,7 +25,7 @@ use crate::time::now_ms;
 use crate::{boot, durable};
 
 /// The record, on the state partition.
-const RECORD: &str = "/var/lib/machined/trial";
+pub(crate) const RECORD: &str = "/var/lib/machined/trial";
 
 /// Which entry the boot loader counted, by systemd's boot loader interface: `\loader\entries\NAME`.
 const COUNTED: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
@@ -157,7 +157,7 @@ impl Record {
         Self::read(Path::new(RECORD))
     }
 
-    fn read(path: &Path) -> Option<Self> {
+    pub(crate) fn read(path: &Path) -> Option<Self> {
         let record: Self = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
         (record.version == Self::VERSION).then_some(record)
     }
@@ -238,7 +238,9 @@ pub fn failed() -> Option<Condition> {
 /// cannot rename the boot entry, because the boot loader then does not count the boot.
 pub fn kept_unchecked() -> Option<Version> {
     let record = Record::last().filter(|record| record.never_ran(&boot::boot_id()))?;
-    record.to.filter(|to| *to == release::running() && !is_one())
+    record
+        .to
+        .filter(|to| *to == release::running() && !is_one())
 }
 
 /// Returns the running version if the upgrade to it was started by an agent from before health

@@ -31,32 +31,62 @@ impl Step {
     }
 }
 
-/// The disk that a medium of this version renews; none where there is nothing to do. A medium that is left in a machine never takes
-/// it back to an earlier version.
-pub fn due(disks: &[Disk], medium: Version) -> Result<Option<&Disk>, String> {
+/// What a disk's state partition records about its two slots.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SlotHistory {
+    /// The version that the last finished trial left running.
+    pub kept: Option<Version>,
+    /// The version that was last written to a slot, unless it is being tried.
+    pub staged: Option<Version>,
+    /// The lowest version that the machine accepts.
+    pub floor: Version,
+}
+
+/// Returns the one disk that has an installed machine.
+pub fn installed(disks: &[Disk]) -> Result<Option<&Disk>, String> {
     let mut machines = disks.iter().filter(|disk| disk.holds.is_machine());
-    let Some(disk) = machines.next() else {
-        return Ok(None);
-    };
-    if let Some(other) = machines.next() {
-        return Err(format!(
+    match (machines.next(), machines.next()) {
+        (Some(disk), Some(other)) => Err(format!(
             "{} and {} both have an installed machine: take one out",
             disk.path, other.path
-        ));
-    }
-    // Before there were releases a system was called by a digest.
-    let names = disk
-        .parts
-        .iter()
-        .filter_map(|part| part.name.strip_prefix("usr-"));
-    match names.filter_map(|name| name.parse::<Version>().ok()).max() {
-        Some(has) if has >= medium && disk.holds == Holds::Machine => Ok(None),
-        Some(has) if has > medium => Err(format!(
-            "{} has version {has}, and this medium {medium}: take one of {has} or later",
-            disk.path
         )),
-        _ => Ok(Some(disk)),
+        (disk, _) => Ok(disk),
     }
+}
+
+/// Whether an installer image of version `medium` reinstalls the system on this disk. Without
+/// `downgrade`, an image that is left in a machine never takes it back to an earlier version.
+pub fn due(
+    disk: &Disk,
+    history: SlotHistory,
+    medium: Version,
+    downgrade: bool,
+) -> Result<bool, String> {
+    let (path, boots) = (&disk.path, disk.holds == Holds::Machine);
+    match current_version(disk, history) {
+        Some(has) if has == medium => Ok(!boots),
+        Some(has) if has > medium && !downgrade && boots => Ok(false),
+        Some(has) if has > medium && !downgrade => Err(format!(
+            "{path} has version {has}, and this medium {medium}: take one of {has} or later, or make it with --downgrade"
+        )),
+        _ if medium < history.floor => Err(format!(
+            "cannot install version {medium} on {path}: the minimum allowed version is {}",
+            history.floor
+        )),
+        _ => Ok(true),
+    }
+}
+
+/// Returns the version that the disk runs, ignoring one that was only staged or that failed.
+fn current_version(disk: &Disk, history: SlotHistory) -> Option<Version> {
+    // Before there were releases a system was called by a digest.
+    let names = disk.parts.iter().map(|part| &part.name);
+    let slots = names.filter_map(|name| name.strip_prefix("usr-")?.parse::<Version>().ok());
+    let rank = |slot: &Version| {
+        let slot = Some(*slot);
+        (slot == history.kept, slot != history.staged, slot)
+    };
+    slots.max_by_key(rank)
 }
 
 #[cfg(test)]
@@ -84,12 +114,55 @@ mod tests {
                 formatted: true,
             }];
             assert_eq!(
-                due(&disks, medium).ok().map(|disk| disk.is_some()),
+                installed(&disks).unwrap().map_or(Some(false), |disk| due(
+                    disk,
+                    SlotHistory::default(),
+                    medium,
+                    false
+                )
+                .ok()),
                 expected,
                 "{disks:?}"
             );
         }
         let two = [Holds::Machine, Holds::Damaged].map(|holds| disk("/dev/a", "1", 480, holds));
-        assert!(due(&two, medium).is_err());
+        assert!(installed(&two).is_err());
+    }
+
+    #[test]
+    fn staged_or_failed_version_does_not_count() {
+        let version = |minor: u8| format!("1.{minor}.0").parse::<Version>().unwrap();
+        // The disk has 1.1.0 and 1.2.0, and its floor is 1.1.0.
+        for (holds, kept, staged, medium, downgrade, expected) in [
+            (Holds::Damaged, None, Some(2), 1, false, Some(true)),
+            (Holds::Damaged, Some(1), Some(2), 1, false, Some(true)),
+            (Holds::Machine, Some(1), Some(2), 2, false, Some(true)),
+            (Holds::Machine, Some(1), Some(2), 1, true, Some(false)),
+            (Holds::Damaged, None, None, 1, false, None),
+            (Holds::Damaged, Some(2), Some(2), 1, false, None),
+            (Holds::Machine, Some(2), Some(2), 1, false, Some(false)),
+            (Holds::Machine, Some(2), Some(2), 1, true, Some(true)),
+            (Holds::Machine, Some(2), Some(2), 0, true, None),
+        ] {
+            let mut disk = disk("/dev/a", "1", 480, holds);
+            let slot = |name: &str| Part {
+                path: String::new(),
+                name: name.to_owned(),
+                formatted: true,
+            };
+            disk.parts = ["usr-1.1.0", "usr-1.2.0"].map(slot).into();
+            let history = SlotHistory {
+                kept: kept.map(version),
+                staged: staged.map(version),
+                floor: version(1),
+            };
+            let found = due(&disk, history, version(medium), downgrade);
+            assert_eq!(
+                found.ok(),
+                expected,
+                "{:?} {history:?} {medium}",
+                disk.holds
+            );
+        }
     }
 }

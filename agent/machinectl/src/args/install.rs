@@ -68,6 +68,9 @@ pub struct MediaArgs {
     /// Machines that start from it and have an earlier version on their disk get this one, unasked. Their config and data stay.
     #[arg(long)]
     pub renew: bool,
+    /// With --renew, also replace a later version. Remove the medium afterwards, or it undoes the next upgrade.
+    #[arg(long, requires = "renew")]
+    pub downgrade: bool,
     /// Put secrets onto an image for PXE and HTTP boot although boot servers give it to everybody who asks: only machines that may have
     /// them reach yours.
     #[arg(long)]

@@ -21,6 +21,7 @@ const PIECE: usize = 4 << 20;
 pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     let mut medium = Medium {
         renew: args.renew,
+        downgrade: args.downgrade,
         ..Medium::default()
     };
     if let Some(path) = &args.secrets {
@@ -98,6 +99,9 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
         crate::tell!(
             "it renews each installed machine that starts from it and has an earlier version: start one control plane at a time"
         );
+    }
+    if args.downgrade {
+        crate::tell!("it also replaces later versions: remove it from each machine afterwards");
     }
     if secret {
         crate::tell!("it holds secrets: keep it as safe as secrets.yaml");

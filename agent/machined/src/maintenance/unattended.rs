@@ -63,10 +63,14 @@ async fn once(
     }
     let disks = disks::list().await?;
     if operators.renew
-        && let Some(disk) = renewal::due(&disks, release::running()).map_err(anyhow::Error::msg)?
+        && let Some(disk) = renewal::installed(&disks).map_err(anyhow::Error::msg)?
     {
-        installer.renew(Path::new(&disk.path)).await?;
-        return Ok(Next::Nothing);
+        let history = Installer::slot_history(disk).await;
+        let due = renewal::due(disk, history, release::running(), operators.downgrade);
+        if due.map_err(anyhow::Error::msg)? {
+            installer.renew(Path::new(&disk.path)).await?;
+            return Ok(Next::Nothing);
+        }
     }
     if let Some(disk) = disks.iter().find(|disk| disk.holds == Holds::Machine) {
         return go_to(installer, disk).await;

@@ -6,15 +6,16 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use machine_plan::disks::Disk;
 use machine_plan::minors::Image;
-use machine_plan::renewal::{STEPS, Step};
+use machine_plan::renewal::{STEPS, SlotHistory, Step};
 
 use super::layout::{Described, Layout};
 use super::write::{self, InstallSource};
 use super::{Installer, Progress, blocking, doing, state};
 use crate::disks::table::{self, Entry};
 use crate::ledger::Ledger;
-use crate::release::EMPTY;
+use crate::release::{self, EMPTY};
 use crate::{boot, firmware, image};
 
 /// One renewal: what goes where.
@@ -162,6 +163,18 @@ pub(super) fn accepted(var: &Path, has: Option<&Image>) -> anyhow::Result<Vec<St
 }
 
 impl Installer {
+    /// Reads which of a disk's versions was kept. An unreadable state partition has no history.
+    pub async fn slot_history(disk: &Disk) -> SlotHistory {
+        let Some(state) = disk.parts.iter().find(|part| part.name == "state") else {
+            return SlotHistory::default();
+        };
+        let partition = std::path::PathBuf::from(&state.path);
+        let read = blocking(move || state::read(&partition, |var| Ok(release::slot_history(var))));
+        read.await
+            .inspect_err(|error| tracing::warn!("cannot read the last upgrade: {error:#}"))
+            .unwrap_or_default()
+    }
+
     /// Renews a disk and restarts from it, unless an install is under way.
     pub async fn renew(&self, disk: &Path) -> anyhow::Result<()> {
         let device = disk.display().to_string();

@@ -12,6 +12,29 @@ fn accepted() -> Acceptance {
 }
 
 #[test]
+fn slot_history_is_read_from_the_trial_record() {
+    let var = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(var.path().join("lib/machined")).unwrap();
+    for (outcome, kept) in [
+        ("null", None),
+        (r#"{"kept":true,"atMs":1}"#, Some("1.2.0")),
+        (r#"{"kept":false,"atMs":1}"#, Some("1.1.0")),
+    ] {
+        let record = format!(
+            r#"{{"version":1,"number":2,"from":"1.1.0","to":"1.2.0","outcome":{outcome}}}"#
+        );
+        crate::durable::replace(
+            &var.path().join("lib/machined/trial"),
+            record.as_bytes(),
+            0o600,
+        )
+        .unwrap();
+        let history = crate::release::slot_history(var.path());
+        assert_eq!(history.kept, kept.map(|kept| kept.parse().unwrap()));
+    }
+}
+
+#[test]
 fn a_medium_renews_only_where_it_takes_the_config_on_the_disk() {
     let var = tempfile::tempdir().unwrap();
     let takes = |has: &str| {
