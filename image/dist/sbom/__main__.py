@@ -7,27 +7,16 @@ import json
 import sys
 import tarfile
 import tempfile
-import uuid
 from pathlib import Path
 
 import contents
 import crates
+import cyclonedx
 from component import recognize
 
 
-def write_bill(folder, kind, name, version, components):
-    entries = sorted((component.as_cyclonedx() for component in components), key=lambda entry: entry["purl"])
-    subject = {"type": kind, "bom-ref": name, "name": name, "version": version, "licenses": [{"expression": "Apache-2.0"}]}
-    bill = {
-        "bomFormat": "CycloneDX",
-        "specVersion": "1.5",
-        # By its content, and without a date: a second build writes the same.
-        "serialNumber": uuid.uuid5(uuid.NAMESPACE_URL, json.dumps([subject, entries])).urn,
-        "version": 1,
-        "metadata": {"component": subject},
-        "components": entries,
-        "dependencies": [{"ref": name, "dependsOn": [entry["bom-ref"] for entry in entries]}],
-    }
+def write_bill(folder, name, version, components):
+    bill = cyclonedx.document(name, version, [component.as_cyclonedx() for component in components])
     (folder / f"{name}-{version}.cdx.json").write_text(json.dumps(bill, indent=1) + "\n")
 
 
@@ -51,8 +40,8 @@ def main(image, folder, version, cache):
         recognize(system + client)
         if silent := [each.purl for each in system + client if not each.expression and not each.licenses]:
             sys.exit("sbom: no license is known of:\n  " + "\n  ".join(sorted(silent)))
-        write_bill(folder, "operating-system", "machined", version, system)
-        write_bill(folder, "application", "machinedctl", version, client)
+        write_bill(folder, "machined", version, system)
+        write_bill(folder, "machinedctl", version, client)
         write_licenses(folder / "licenses.tar.gz", system + client)
 
 

@@ -4,8 +4,10 @@ import hashlib
 import re
 from email import message_from_string
 from pathlib import Path
+from urllib.parse import quote
 
 from component import Component, run
+from cyclonedx import source_package
 
 # Their copyright files are prose in which no program finds a license's name or text.
 IN_PROSE = {
@@ -20,8 +22,11 @@ def merged(path):
 
 
 def component(control, copyright_file, release):
-    qualifiers = f"arch={control['Architecture']}&distro={release}"
+    source, source_version = source_package(control)
+    # Grype reads the source package from "upstream", and Trivy from the properties.
+    qualifiers = f"arch={control['Architecture']}&distro={release}&upstream={quote(f'{source}@{source_version}', safe='')}"
     made = Component("deb/debian", control["Package"], control["Version"], qualifiers, texts=[copyright_file])
+    made.properties.update({"aquasecurity:trivy:SrcName": source, "aquasecurity:trivy:SrcVersion": source_version})
     # Advisories name the source, and what is linked in statically.
     for name in ("Source", "Built-Using", "Static-Built-Using"):
         if control[name]:
