@@ -62,16 +62,16 @@ impl Hypervisor {
     }
 
     /// Copies the disk as libvirt and Proxmox do: frozen while the copy begins, which is the moment that it shows. Returns how many
-    /// file systems were frozen.
-    pub fn back_up(&mut self, copy: &Path) -> anyhow::Result<u64> {
+    /// file systems the guest agent froze, and how many it thawed, which includes those that its hook froze.
+    pub fn back_up(&mut self, copy: &Path) -> anyhow::Result<(u64, u64)> {
         let frozen = self.ask("guest-fsfreeze-freeze", &json!({}))?;
         let job = json!({"device": "disk", "sync": "top", "format": "qcow2", "target": copy});
         self.monitor.ask("drive-backup", &job)?;
         let thawed = self.ask("guest-fsfreeze-thaw", &json!({}))?;
-        ensure!(thawed == frozen, "{frozen} frozen, {thawed} thawed");
         let ends = |said: &Value| said["event"] == "BLOCK_JOB_COMPLETED";
         let end = self.monitor.next("the copy to be written", ends)?;
         ensure!(end["data"]["error"].is_null(), "{end}");
-        frozen.as_u64().context("no number of file systems")
+        let counts = frozen.as_u64().zip(thawed.as_u64());
+        counts.context("no number of file systems")
     }
 }

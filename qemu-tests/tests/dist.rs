@@ -147,7 +147,10 @@ fn qcow2_starts_and_its_backup_does_after_the_button_was_pressed() -> anyhow::Re
     let mut hypervisor = Hypervisor::of(&story.shop, &story.spec)?;
     let copy = story.shop.path().join("copy.qcow2");
     kubectl(&kubeconfig, &["create", "configmap", "before"], 60)?;
-    ensure!(hypervisor.back_up(&copy)? == 2, "state and etcd's data");
+    ensure!(
+        hypervisor.back_up(&copy)? == (2, 2),
+        "state and etcd's data"
+    );
     kubectl(&kubeconfig, &["create", "configmap", "after"], 60)?;
     hypervisor.press_button()?;
     machine.console("reboot: Power down", 600)?;

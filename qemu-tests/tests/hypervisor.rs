@@ -44,7 +44,8 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
     let volume = "mkdir /var/volume /var/subpath && truncate -s 32M /var/volume.img && mkfs.ext4 -q /var/volume.img && \
                   mount -o loop /var/volume.img /var/volume && mount --bind /var/subpath /var/subpath && echo data >/var/volume/file";
     machine.sh(volume, 120)?;
-    ensure!(hypervisor.back_up(&shop.path().join("copy.qcow2"))? == 2);
+    let counts = hypervisor.back_up(&shop.path().join("copy.qcow2"))?;
+    ensure!(counts == (2, 3), "frozen and thawed: {counts:?}");
     machine.sh(
         "touch /var/volume/thawed && umount /var/subpath /var/volume",
         60,
