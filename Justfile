@@ -98,6 +98,11 @@ deny:
     cargo deny --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-deny </dev/null
     cargo deny --offline --all-features check bans licenses sources
 
+# Lists the packages of a built image for which Debian has a newer version. Fails if one is a security update.
+[group('more checks')]
+outdated image=(cache / "current-image"):
+    @image/outdated.sh {{ quote(image) }}
+
 # Measures speed and size beside kubeadm. Parts: ready boot join learner load endpoint balancer agents look secrets sizes.
 [group('more checks')]
 bench *parts: release

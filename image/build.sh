@@ -56,7 +56,7 @@ build_base() { # build_base KEY
     log "building the base tree, about a minute"
     sources=$work/pkgmngr/etc/apt/sources.list.d/mkosi.sources
     mkdir -p "$(dirname "$sources")" "$work/workspace" "$work/out" "$bases/.packages"
-    apt_source deb 'trixie trixie-updates' 'main non-free-firmware' >"$sources"
+    image_sources >"$sources"
     mkosi --directory "$here" --package-manager-tree "$work/pkgmngr" --cache-dir "$bases/.packages" \
         --workspace-dir "$work/workspace" --output-dir "$work/out" --force build >"$work/log" 2>&1 </dev/null ||
         { tail -n 40 "$work/log" >&2; die "mkosi failed"; }
@@ -199,7 +199,7 @@ older=$("$here/older.sh")
 for all in "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")"; do
     tr ' ' '\n' <<<"$all" | cut -d. -f1,2 | sort -CruV || die "$all: older minors are older than the image's own, and named newest first"
 done
-base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.tsv; declare -f boot_parts) | short_hash)
+base_key=$( (digest mkosi.conf mkosi.finalize modules.list modules.sh devices.tsv; declare -f boot_parts image_sources) | short_hash)
 base=$bases/$base_key
 exec 9>"$images/.lock"
 flock 9 # two callers would only do the same work twice

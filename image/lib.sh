@@ -103,11 +103,21 @@ debian_mirror() {
         sed -n 's/^Debian //p' | grep -v -- '-security' | head -n 1
 }
 
-# apt_source KIND SUITE COMPONENTS: one deb822 stanza for that mirror.
+# apt_source KIND SUITE COMPONENTS [URI]: one deb822 stanza, by default for that mirror.
 apt_source() {
     local keyring=/usr/share/keyrings/debian-archive-keyring.gpg
     printf 'Types: %s\nURIs: %s\nSuites: %s\nComponents: %s\nSigned-By: %s\n\n' \
-        "$1" "$(debian_mirror)" "$2" "$3" "$keyring"
+        "$1" "${4:-$(debian_mirror)}" "$2" "$3" "$keyring"
+}
+
+# image_sources: the apt sources of the node image. The security archive is the one that this machine's apt uses; without one, it is
+# expected beside the main archive.
+image_sources() {
+    local components='main non-free-firmware' security
+    # shellcheck disable=SC2016 # apt fills this in
+    security=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Label: Debian-Security' 2>/dev/null | sed -n 1p)
+    apt_source deb 'trixie trixie-updates' "$components"
+    apt_source deb trixie-security "$components" "${security:-$(debian_mirror | sed 's|/*$|-security|')}"
 }
 
 # apt_apart SOURCES WORK ARGUMENT...: apt-get with other sources than this machine's own, as if nothing were installed.
