@@ -30,11 +30,20 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     cluster.bootstrap("cp1", 180)?;
     cluster.until_together(&["cp1"], 60)?;
 
+    // Spegel writes this file once, when its pod starts.
+    let spegel = cluster
+        .node("cp1")?
+        .path("/etc/containerd/certs.d/_default")?;
+    std::fs::create_dir_all(&spegel)?;
+    let spegel = spegel.join("hosts.toml");
+    put(&spegel, "[host.'http://192.0.2.21:30020']\n")?;
+
     cluster.node("cp1")?.kill("machined.service")?;
     cluster.node("cp1")?.console("node: the agent ended", 10)?;
     let at = cluster.at("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 120)?;
+    ensure!(spegel.exists(), "the agent removed an add-on's hosts.toml");
 
     // As guides for other networks have it.
     let deleted = ["-n", "kube-system", "delete", "daemonset/kube-proxy"];

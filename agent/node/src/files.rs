@@ -1,13 +1,13 @@
 //! Files: whole, durable, with their mode from the first byte.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use machine_plan::digest::digest;
 use machine_plan::files::RenderedFile;
 use machine_plan::observed::{FileSeen, Probe};
-use machine_plan::render::ETCD_DATA;
+use machine_plan::render::{ETCD_DATA, HOSTS_MARKER};
 
 use super::NodeError;
 use crate::durable;
@@ -45,6 +45,16 @@ pub fn of_shape(shape: &str) -> Vec<String> {
                 .then(|| format!("{folder}/{name}")),
         })
         .collect()
+}
+
+/// Whether this is a containerd `hosts.toml` that the agent did not write.
+pub fn belongs_to_addon(path: &str) -> bool {
+    let has_marker = || {
+        let mut start = [0; HOSTS_MARKER.len()];
+        let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut start));
+        read.is_ok() && start == HOSTS_MARKER.as_bytes()
+    };
+    path.ends_with("/hosts.toml") && !has_marker()
 }
 
 /// Whether etcd has begun here: whether it has a log.
@@ -178,5 +188,21 @@ mod tests {
         assert_eq!(found("one.conf"), ["one.conf"]);
         assert!(found("registry*/hosts.toml").contains(&"registry.example/hosts.toml".to_owned()));
         assert_eq!(found("nowhere/10-*"), [""; 0]);
+    }
+
+    #[test]
+    fn hosts_file_without_the_marker_belongs_to_an_addon() {
+        let folder = tempfile::tempdir().unwrap();
+        let spegel = "[host.'http://192.0.2.21:30020']\ncapabilities = ['pull', 'resolve']\n";
+        for (name, text, expected) in [
+            ("hosts.toml", spegel, true),
+            ("hosts.toml", "", true),
+            ("hosts.toml", &format!("{HOSTS_MARKER}{spegel}"), false),
+            ("proxy.env", "", false),
+        ] {
+            let path = folder.path().join(name);
+            durable::replace(&path, text.as_bytes(), 0o644).unwrap();
+            assert_eq!(belongs_to_addon(path.to_str().unwrap()), expected, "{text}");
+        }
     }
 }

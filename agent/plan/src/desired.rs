@@ -39,7 +39,7 @@ pub const PROXY_CLEANUP: &str = "machined-proxy-cleanup.service";
 pub const VIRTUAL_IP: &str = "keepalived.service";
 
 /// Where a file can only be ours, `*` for any name: one that is there and not wanted is of an earlier
-/// document, and goes.
+/// document, and goes. A `hosts.toml` counts only if it starts with [`render::HOSTS_MARKER`].
 pub const OURS: [&str; 23] = [
     render::TRUSTED,
     render::MODULE_PARAMETERS,

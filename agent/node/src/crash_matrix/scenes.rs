@@ -68,7 +68,12 @@ pub(super) const fn write_file() -> Scene {
 
 pub(super) const fn remove_file() -> Scene {
     Scene {
-        prepare: |_| put("/etc/containerd/certs.d/old.example/hosts.toml", "old"),
+        prepare: |_| {
+            put(
+                "/etc/containerd/certs.d/old.example/hosts.toml",
+                machine_plan::render::HOSTS_MARKER,
+            )
+        },
         ..scene("RemoveFile", Stage::Runtime)
     }
 }

@@ -39,6 +39,7 @@ impl Answers {
         volumes::judge(&mut self.units, bundle.config.volumes());
         let wanted = look.desired.files().map(|f| f.path.clone());
         let ours = OURS.iter().flat_map(|shape| files::of_shape(shape));
+        let ours = ours.filter(|path| !files::belongs_to_addon(path));
         let paths: BTreeSet<String> = wanted.chain(ours).collect();
         let file = |path: String| {
             let seen = files::look(&path);

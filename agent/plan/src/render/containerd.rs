@@ -14,6 +14,9 @@ use crate::files::RenderedFile;
 const CONFIG: &str = "/etc/containerd/config.toml";
 const REGISTRIES: &str = "/etc/containerd/certs.d";
 
+/// The first line of each `hosts.toml` that the agent writes. Add-ons such as Spegel write such files too, and those are never removed.
+pub const HOSTS_MARKER: &str = "# Written by machined. Changes are overwritten.\n";
+
 /// containerd 2.4's configuration, one `hosts.toml` for each registry of which something is said, and what its unit is told.
 #[must_use]
 pub fn containerd(
@@ -54,7 +57,7 @@ pub fn containerd(
         if let Some(mirror) = wish.registry_mirrors.get(registry) {
             text.push_str(&hosts(&mirror.endpoints, |host| of(host).0));
         }
-        files.push(RenderedFile::public(path, text));
+        files.push(RenderedFile::public(path, format!("{HOSTS_MARKER}{text}")));
     }
     files
 }

@@ -41,6 +41,7 @@ use std::fmt::Display;
 
 pub use authorities::{BOOTSTRAP_KUBECONFIG, authorities};
 pub use cni::cni;
+pub use containerd::HOSTS_MARKER;
 pub use containerd::containerd;
 pub use dns::dns_forward;
 pub use egress::proxy_for;
