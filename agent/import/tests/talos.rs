@@ -462,3 +462,15 @@ fn files_of_other_tools_are_named_for_what_they_are() {
         refused(&[text], &[what]);
     }
 }
+
+#[test]
+fn mirror_path_is_used_as_written() {
+    let mirror = |more: &str| {
+        let endpoint = "{url: 'https://cache.example.com/dockerhub', overridePath: true}";
+        let fields = format!("name: docker.io\nendpoints: [{endpoint}{more}]");
+        with(&document("RegistryMirrorConfig", &fields))
+    };
+    becomes(&[&mirror("")], &["overridePath: true"], &[], &[]);
+    let mixed = mirror(", {url: 'https://other.example.com'}");
+    becomes(&[&mixed], &[], &["overridePath"], &["gets /v2 appended"]);
+}

@@ -201,4 +201,7 @@ pub(crate) struct RegistrySection {
 pub(crate) struct MirrorSection {
     /// `http://` or `https://` URLs without credentials, tried in order.
     pub(crate) endpoints: Vec<String>,
+    /// Uses each URL's path exactly as written. Otherwise containerd appends `/v2`, unless the path contains `/v2/`.
+    #[serde(default)]
+    pub(crate) override_path: bool,
 }

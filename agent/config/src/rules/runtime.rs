@@ -32,6 +32,7 @@ pub(super) fn judge(section: ContainerdSection, at: &Path, report: &mut Report<'
             registry,
             Mirror {
                 endpoints: mirror.endpoints,
+                override_path: mirror.override_path,
             },
         );
     }

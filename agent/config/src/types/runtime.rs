@@ -54,6 +54,8 @@ pub struct OutgoingProxy {
 pub struct Mirror {
     /// `http://` or `https://` URLs, tried in order.
     pub endpoints: Vec<String>,
+    /// Whether each URL's path is used exactly as written.
+    pub override_path: bool,
 }
 
 /// Where the control plane's programs come from.

@@ -38,7 +38,8 @@ fn containerd(part: &str, host: &str) -> Path {
 
 /// Endpoints are URLs, or have one.
 pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
-    let to = containerd("registryMirrors", host).key("endpoints");
+    let mirror = containerd("registryMirrors", host);
+    let to = mirror.key("endpoints");
     let mut endpoints = Vec::new();
     for entry in account.entries(section.take("endpoints")) {
         if let Some(text) = entry.text().map(str::to_owned) {
@@ -55,15 +56,24 @@ pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
         });
     }
     let all = is_whole(section, account);
+    let all = all || endpoints.iter().all(|(_, whole, _)| *whole);
     for (url, whole, origin) in endpoints {
         let path = url
             .split_once("://")
             .and_then(|(_, rest)| rest.split_once('/'));
         let path = path.map(|(_, path)| path.trim_end_matches('/'));
         let below = path.is_some_and(|path| path != "v2" && !format!("/{path}/").contains("/v2/"));
-        if (whole || all) && below {
-            let what = "is asked at its path and /v2: only one with /v2 in it is taken as it is";
-            account.note(&origin, what, "check that the registry answers there");
+        if below && all {
+            let flag = mirror.key("overridePath");
+            account.draft.set(flag, true, origin.clone());
+        } else if below && whole {
+            let what =
+                "gets /v2 appended, because overridePath applies to all endpoints of a mirror here";
+            account.note(
+                &origin,
+                what,
+                "write every endpoint's full path, and set overridePath: true",
+            );
         }
         account.draft.add(to.clone(), url.into(), origin);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::{ClusterSecrets, MachineConfig};
+use machine_config::{ClusterSecrets, MachineConfig, Mirror};
 use serde_json::{Map, Value};
 use toml::Table;
 
@@ -55,7 +55,7 @@ pub fn containerd(
         };
         let path = format!("{REGISTRIES}/{folder}/hosts.toml");
         if let Some(mirror) = wish.registry_mirrors.get(registry) {
-            text.push_str(&hosts(&mirror.endpoints, |host| of(host).0));
+            text.push_str(&hosts(mirror, |host| of(host).0));
         }
         files.push(RenderedFile::public(path, format!("{HOSTS_MARKER}{text}")));
     }
@@ -151,7 +151,8 @@ fn toml(value: &Value) -> Option<toml::Value> {
 /// Mirrors in the user's order; without a `server` line, the registry itself is asked last.
 ///
 /// `known`: what else is to be said of an endpoint's host.
-fn hosts(endpoints: &[String], known: impl Fn(&str) -> String) -> String {
+fn hosts(mirror: &Mirror, known: impl Fn(&str) -> String) -> String {
+    let endpoints = &mirror.endpoints;
     let mut text = String::new();
     for (index, endpoint) in endpoints.iter().enumerate() {
         // TOML has no table twice.
@@ -166,7 +167,7 @@ fn hosts(endpoints: &[String], known: impl Fn(&str) -> String) -> String {
             quote(endpoint)
         ));
         // containerd puts "/v2" behind any other path, and Harbor's projects are below that.
-        if endpoint.contains("/v2/") {
+        if mirror.override_path || endpoint.contains("/v2/") {
             text.push_str("override_path = true\n");
         }
         let host = endpoint.split("://").nth(1).unwrap_or_default();
@@ -229,10 +230,29 @@ mod tests {
     }
 
     #[test]
+    fn override_path_is_passed_to_containerd() {
+        for override_path in [false, true] {
+            let endpoints = vec!["https://cache.example/dockerhub".to_owned()];
+            let text = hosts(
+                &Mirror {
+                    endpoints,
+                    override_path,
+                },
+                |_| String::new(),
+            );
+            assert_eq!(text.contains("override_path = true"), override_path);
+        }
+    }
+
+    #[test]
     fn mirrors_keep_their_order() {
         let hosts = |endpoints: &[&str]| {
             let endpoints: Vec<_> = endpoints.iter().map(|one| (*one).to_owned()).collect();
-            hosts(&endpoints, |_| String::new())
+            let mirror = Mirror {
+                endpoints,
+                ..Mirror::default()
+            };
+            hosts(&mirror, |_| String::new())
         };
         let text = hosts(&[
             "https://b.example",
