@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use machine_config::syntax::{Path, older};
-use machine_config::{Fault, Program, Role};
+use machine_config::{Fault, KubernetesVersion, Program, Role};
 use serde_json::Value;
 
 use super::credentials::Credentials;
@@ -92,9 +92,35 @@ impl Account {
         }
     }
 
+    /// A machine that runs Kubernetes from its own image refuses any other patch version, and OS upgrades change that version.
+    fn drop_patch_version(&mut self) {
+        let path = ["cluster", "kubernetesVersion"];
+        let image = self.draft.text(&["cluster", "image"]);
+        let (Some(written), Some(origin), None | Some("embedded")) =
+            (self.draft.text(&path), self.draft.origin(&path), image)
+        else {
+            return;
+        };
+        let version = written.parse::<KubernetesVersion>().ok();
+        let minor = version.map(KubernetesVersion::minor_alone);
+        let Some(minor) =
+            minor.filter(|minor| minor != written && !matches!(origin, Origin::Flag(_)))
+        else {
+            return;
+        };
+        if matches!(origin, Origin::Written { .. }) {
+            let what = format!(
+                "becomes {minor}, because the machine's image determines the patch version"
+            );
+            self.note(&origin, &what, "nothing is needed");
+        }
+        self.draft.set(at(&path), minor, origin);
+    }
+
     /// The config, once it is one that machines accept.
     pub(super) fn settle(mut self, asked: &Asked) -> Result<Imported, Refused> {
         let mut more = Vec::new();
+        self.drop_patch_version();
         self.credentials.behind_mirrors(&self.draft);
         let membership = self.membership();
         let config = self.draft.settle(asked, &mut self.left, &mut more);

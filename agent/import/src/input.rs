@@ -76,7 +76,10 @@ impl Origin {
     /// `file:line`, for a sentence about another place.
     pub(super) fn spot(&self) -> String {
         match self {
-            Self::Written { file, place, .. } => format!("{file}:{}", place.line),
+            Self::Written { file, place, .. } => {
+                let (_, line) = super::talos::patches::unmarked(place.line);
+                format!("{file}:{line}")
+            }
             Self::Flag(name) | Self::Nowhere(name) => (*name).to_owned(),
         }
     }

@@ -12,7 +12,7 @@ use super::args::{self, Written};
 use super::draft::at;
 use super::files;
 use super::input::Item;
-use super::resolvers;
+use super::{resolvers, taints};
 
 /// Fields that say what every kubelet is told anyway.
 const SAME: &[(&str, &str)] = &[
@@ -77,6 +77,10 @@ pub(super) fn configuration(item: Option<Item>, account: &mut Account) {
     let domain = account.draft.text(&["cluster", "networking", "dnsDomain"]);
     let domain = domain.unwrap_or("cluster.local").to_owned();
     for (name, field) in account.fields(item) {
+        if name == "registerWithTaints" {
+            taints::carry(Some(field), None, account);
+            continue;
+        }
         if let Some(fault) = unknown_to_kubelet(&name) {
             account.leave_for(&field, fault);
             continue;

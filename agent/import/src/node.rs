@@ -189,6 +189,8 @@ fn shared(section: &mut Section, role: Option<Role>, words: &Words, account: &mu
     });
 }
 
+const PLACEHOLDER: &str = "is the placeholder that kubeadm config print writes";
+
 fn registration(section: &mut Section, role: Option<Role>, words: &Words, account: &mut Account) {
     let hostname = at(&["machine", "hostname"]);
     if let Some(name) = section.take("name") {
@@ -201,7 +203,16 @@ fn registration(section: &mut Section, role: Option<Role>, words: &Words, accoun
                 account.give_way(&name.origin, "--hostname");
             }
             Some(_) => {}
-            None => account.carry(Some(name), hostname),
+            None => {
+                if name.text() == Some("node") {
+                    account.note(
+                        &name.origin,
+                        PLACEHOLDER,
+                        "set the machine's name with --hostname",
+                    );
+                }
+                account.carry(Some(name), hostname);
+            }
         }
     }
     let args = section.take("kubeletExtraArgs");
@@ -241,6 +252,13 @@ fn local_endpoint(item: Option<Item>, first: bool, account: &mut Account) {
             && let Some(text) = account.text(&address)
             && !matches!(text.as_str(), "" | "0.0.0.0" | "::")
         {
+            if text == "1.2.3.4" {
+                account.note(
+                    &address.origin,
+                    PLACEHOLDER,
+                    "replace it with the machine's address, and import again",
+                );
+            }
             if first && account.endpoint.is_none() {
                 account.endpoint = Some((text.clone(), address.origin.clone()));
             }

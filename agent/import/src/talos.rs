@@ -17,7 +17,7 @@ mod machine;
 mod names;
 mod network;
 mod others;
-mod patches;
+pub(crate) mod patches;
 mod programs;
 mod registries;
 mod rules;

@@ -474,3 +474,59 @@ fn mirror_path_is_used_as_written() {
     let mixed = mirror(", {url: 'https://other.example.com'}");
     becomes(&[&mixed], &[], &["overridePath"], &["gets /v2 appended"]);
 }
+
+#[test]
+fn control_plane_without_a_taint_accepts_pods() {
+    let labels = "labels: {node-role.kubernetes.io/control-plane: ''}";
+    let allowed = ["allowSchedulingOnControlPlanes: true"];
+    let untainted = with(&document("KubeNodeConfig", labels));
+    becomes(
+        &[&untainted],
+        &allowed,
+        &[],
+        &["exclude-from-external-load-balancers"],
+    );
+    let tainted = untainted + "taints: {node-role.kubernetes.io/control-plane: NoSchedule}\n";
+    becomes(&[&tainted], &[], &allowed, &[]);
+}
+
+#[test]
+fn patch_version_is_not_pinned() {
+    let minor = ["kubernetesVersion: v1.37\n"];
+    let pinned = with(&document(
+        "KubeletConfig",
+        "image: ghcr.io/siderolabs/kubelet:v1.37.2",
+    ));
+    becomes(&[&pinned], &minor, &[], &["becomes v1.37"]);
+    becomes(&[&with("")], &minor, &[], &[]);
+}
+
+#[test]
+fn unusable_nic_selector_is_located() {
+    let condition = r#"link.driver == "igc" && mac(link.permanent_addr).startsWith("52:54:")"#;
+    let alias = document(
+        "LinkAliasConfig",
+        &format!("name: ring0\nselector: {{match: '{condition}'}}"),
+    );
+    refused(
+        &[&with(&document("LinkConfig", FIXED)), &alias],
+        &["the selector is at b.yaml:5", "link.driver == alone"],
+    );
+}
+
+#[test]
+fn gpu_worker_keeps_its_taint_and_is_told_what_is_missing() {
+    let patch = "machine:\n  kernel: {modules: [{name: nvidia_uvm}, {name: nvme_tcp}]}\n  kubelet:\n    extraConfig:\n      \
+                 registerWithTaints: [{key: example.com/gpu, value: 'true', effect: NoSchedule}]\n";
+    let volume =
+        "name: longhorn\nprovisioning: {diskSelector: {match: system_disk}, minSize: 200GiB}";
+    becomes(
+        &[&with(&document("UserVolumeConfig", volume)), patch],
+        &["taints:", "example.com/gpu", "nvme_tcp"],
+        &["nvidia", "registerWithTaints"],
+        &[
+            "nvidia_uvm is not among",
+            "use the folder /var/mnt/longhorn",
+        ],
+    );
+}

@@ -88,7 +88,7 @@ pub(super) fn link(text: &str) -> (Chosen, Vec<String>) {
     }
     let fault = || {
         let fault = Fault::new("is on a card that is chosen in a way that is not known here");
-        fault.hint("write the card's name, or mac(link.permanent_addr) == with its whole address")
+        fault.hint("select the NIC by its name, by link.driver == alone, or by mac(link.permanent_addr) == with its whole address")
     };
     let chosen = match (address, driver) {
         (Some(address), driver) => {

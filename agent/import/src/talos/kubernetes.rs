@@ -29,9 +29,20 @@ pub(super) fn node(section: &mut Section, _: &mut Parts, account: &mut Account) 
     let [labels, annotations] =
         ["nodeLabels", "nodeAnnotations"].map(|name| [kubelet[0], kubelet[1], name]);
     let own = |item: Item| without(item, if controls { &OWN_LABELS } else { &[] });
-    machine::texts(section.take("labels").map(own), &labels, account);
-    machine::texts(section.take("annotations"), &annotations, account);
     let origin = section.origin("taints").or(section.origin("labels"));
+    let written = section.take("labels");
+    if let Some(written) = &written
+        && controls
+        && written.node.get(NO_LOAD_BALANCER).is_none()
+    {
+        account.note(
+            &written.origin,
+            &format!("lacks {NO_LOAD_BALANCER}, which control planes get here: cloud load balancers and MetalLB skip them"),
+            "set ignoreExcludeLB in the values of MetalLB's chart",
+        );
+    }
+    machine::texts(written.map(own), &labels, account);
+    machine::texts(section.take("annotations"), &annotations, account);
     let taints = section.take("taints");
     let tainted = taints
         .as_ref()

@@ -11,6 +11,21 @@ use super::super::input::{Item, Origin, Section};
 use super::links::Links;
 use super::{environment, features, install, kubelet, network, registries};
 
+/// The first word of the names of modules that Talos' system extensions provide, and the image lacks.
+const EXTENSION_MODULES: [&str; 11] = [
+    "amdgpu",
+    "apex",
+    "btrfs",
+    "gasket",
+    "hailo",
+    "i915",
+    "nouveau",
+    "nvidia",
+    "thunderbolt",
+    "xe",
+    "zfs",
+];
+
 pub(super) const KEYS: &str = "is of the other cluster, and this one has keys of its own";
 
 /// Tells once for all of them that they stay where they are.
@@ -202,6 +217,15 @@ pub(super) fn kernel_module(section: &mut Section, account: &mut Account) {
     if let Some(name) = section.take("name")
         && let Some(text) = account.text(&name)
     {
+        let of_extension = |family: &&str| text.split(['_', '-']).next() == Some(*family);
+        if EXTENSION_MODULES.iter().any(of_extension) {
+            let why = format!("{text} is not among the image's kernel modules");
+            return account.leave(
+                &name.origin,
+                &why,
+                "workloads that need this driver cannot run here",
+            );
+        }
         let words = parameters.iter().filter_map(|one| account.text(one));
         let words: Vec<_> = std::iter::once(text).chain(words).collect();
         let to = at(&["machine", "kernelModules"]);

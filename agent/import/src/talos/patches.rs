@@ -41,7 +41,7 @@ pub(super) fn mark(node: &mut Node, file: usize) {
 }
 
 /// The number of the file that a line is in, 0 for one that nobody marked, and the line there.
-pub(super) fn unmarked(line: usize) -> (usize, usize) {
+pub(crate) fn unmarked(line: usize) -> (usize, usize) {
     (line / FILE, line % FILE)
 }
 

@@ -46,8 +46,15 @@ pub(super) fn volume(section: &mut Section, _: &mut Parts, account: &mut Account
     let mut volume = json!({ "name": name });
     let mut known = false;
     let provisioning = section.take("provisioning");
+    let selector = provisioning
+        .as_ref()
+        .and_then(|item| item.node.get("diskSelector")?.get("match")?.text());
+    let on_system_disk =
+        selector.is_some_and(|text| text.split("&&").any(|term| term.trim() == "system_disk"));
     account.section(provisioning, |account, section| {
-        if let Some((disk, _)) = install::disk(section, account) {
+        if on_system_disk {
+            let _ = section.take("diskSelector");
+        } else if let Some((disk, _)) = install::disk(section, account) {
             volume["disk"] = Value::Object(disk);
             known = true;
         }
@@ -80,6 +87,13 @@ pub(super) fn volume(section: &mut Section, _: &mut Parts, account: &mut Account
         account
             .draft
             .try_add(at(&["machine", "volumes"]), volume, origin);
+    } else if on_system_disk {
+        let why = "is a volume on the system disk, whose free space belongs to /var here";
+        account.leave(
+            &origin,
+            why,
+            format!("use the folder {MOUNTS}/{name}, which needs no volume"),
+        );
     } else {
         let why = "is a volume on a disk that is not known here";
         account.leave(&origin, why, "machine.volumes with the disk's serial");

@@ -29,6 +29,13 @@ pub(super) fn alias(section: &mut Section, parts: &mut Parts, account: &mut Acco
         let item = section.take("match");
         let text = item.as_ref().and_then(|item| account.text(item));
         let (chosen, rest) = expression::link(&text.unwrap_or_default());
+        // The error is reported where the alias is used, which may be in another file.
+        let chosen = chosen.map_err(|mut fault| {
+            if let Some(item) = &item {
+                fault.message += &format!(" (the selector is at {})", item.origin.spot());
+            }
+            fault
+        });
         if let Some(item) = item.filter(|_| chosen.is_ok()) {
             for term in rest {
                 let why = format!("{term} is not asked: the address says which card");
