@@ -302,6 +302,22 @@ fn without_a_context_the_way_to_one_is_told() {
 }
 
 #[test]
+fn empty_patches_change_nothing() {
+    let home = home();
+    for (index, text) in ["", "---\n", "# a template left nothing\n"]
+        .into_iter()
+        .enumerate()
+    {
+        std::fs::write(home.path().join("patch.yaml"), text).unwrap();
+        let line = format!(
+            "gen config --name a --endpoint 192.0.2.11 --control-planes cp1=192.0.2.11 -o out{index} --no-context --patch @patch.yaml"
+        );
+        good(&home, &line.split(' ').collect::<Vec<_>>());
+        good(&home, &["validate", &format!("out{index}/cp1.yaml")]);
+    }
+}
+
+#[test]
 fn a_wrong_address_is_told_in_plain_words() {
     let home = home();
     demo(&home);

@@ -55,7 +55,10 @@ pub(super) fn patched(
         fill(&mut document, like);
     }
     for patch in patches {
-        overlay(&mut document, root(&patch.name, patch.text.expose())?);
+        // A template may have left nothing.
+        if !parsed(&patch.name, patch.text.expose())?.is_empty() {
+            overlay(&mut document, root(&patch.name, patch.text.expose())?);
+        }
     }
     let mut out = Writer::empty();
     out.node(&document);
@@ -146,6 +149,11 @@ fn root(name: &str, text: &str) -> Result<Node, GenerateError> {
             }
             None => Ok(root),
         },
+        (Some(root), true) if root.entries().iter().any(|entry| entry.get("op").is_some()) => {
+            let fault = Fault::new("is a JSON patch (RFC 6902), which is not supported")
+                .hint("write the part of the config that changes, such as cluster: {name: test}; null removes a field");
+            Err(one(name, root.place, "", fault))
+        }
         _ => Err(no_mapping(name)),
     }
 }
@@ -208,6 +216,8 @@ mod tests {
                 .contains("2:7 $patch: is for patches of Kubernetes"),
             "{deletes}"
         );
+        let json = root("c", "- {op: replace, path: /cluster/name, value: a}\n");
+        assert!(json.unwrap_err().to_string().contains("is a JSON patch"));
         assert!(root("c", "- a\n").is_err() && root("c", "a: 1\n---\nb: 1\n").is_err());
     }
 

@@ -74,6 +74,11 @@ pub(super) fn patches(
             }
             _ => (None, text.as_str()),
         };
+        // talosctl writes a file as @FILE.
+        let path = path
+            .strip_prefix('@')
+            .filter(|_| !Path::new(path).exists())
+            .unwrap_or(path);
         patches.push(Patch {
             name: path.to_owned(),
             text: Secret::new(files::read_text(Path::new(path))?),
