@@ -108,10 +108,33 @@ impl Medium {
     }
 }
 
+/// Whether a machine's name is written like a MAC address, but has the wrong number of digits or groups.
+#[must_use]
+pub fn is_malformed_mac(name: &str) -> bool {
+    let shapes = [(':', 6, 2), ('-', 6, 2), ('.', 3, 4)];
+    shapes.into_iter().any(|(separator, count, width)| {
+        let groups: Vec<_> = name.trim().split(separator).collect();
+        let complete = |group: &&&str| {
+            group.len() == width && group.bytes().all(|byte| byte.is_ascii_hexdigit())
+        };
+        let complete = groups.iter().filter(complete).count();
+        // Serial numbers have dashes and dots too, and InfiniBand addresses have 8 or 20 groups.
+        let resembles = match separator {
+            ':' => (5..=7).contains(&groups.len()) && complete >= 3,
+            _ => {
+                groups.len() == count
+                    && complete + 1 >= count
+                    && groups.iter().all(|group| group.len() <= width)
+            }
+        };
+        resembles && (groups.len(), complete) != (count, count)
+    })
+}
+
 /// Serial numbers and addresses are written in many ways.
 fn same(one: &str, other: &str) -> bool {
     let plain = |text: &str| -> String {
-        let kept = text.chars().filter(|c| !matches!(c, ' ' | '-' | ':'));
+        let kept = text.chars().filter(|c| !matches!(c, ' ' | '-' | ':' | '.'));
         kept.flat_map(char::to_lowercase).collect()
     };
     plain(one) == plain(other)
@@ -157,11 +180,37 @@ mod tests {
                 .map(|found| found.unwrap().expose().to_owned())
         };
         assert_eq!(of(&["X", "52-54-00-12-34-56"]).unwrap(), "a");
+        assert_eq!(of(&["5254.0012.3456"]).unwrap(), "a");
         assert_eq!(of(&["s1"]).unwrap(), "b");
         assert_eq!(of(&["other"]).unwrap(), "any \u{1F600}");
         assert!(of(&["s1", "525400123456"]).is_err());
         let none = Medium::read(&place("")).unwrap();
         assert!(none.enrolment.is_none() && none.document(&[]).unwrap().is_none());
+    }
+
+    #[test]
+    fn mistyped_mac_addresses_are_recognised() {
+        for name in [
+            "52:54:00:ab:cd:0",
+            "52:54:00:ab:cd",
+            "52:54:0:ab:cd:1",
+            "52:54:00:ab:cd:O1",
+            "52-54-00-AB-CD-1",
+            "5254.00ab.cd0",
+        ] {
+            assert!(is_malformed_mac(name), "{name}");
+        }
+        for name in [
+            "52:54:00:ab:cd:01",
+            "52-54-00-AB-CD-01",
+            "5254.00ab.cd01",
+            "525400abcd01",
+            "S-1",
+            "4c4c4544-0042-3510-8052-b4c04f4d4d32",
+            "0000-0014-1234-5678-9012-3456-78",
+        ] {
+            assert!(!is_malformed_mac(name), "{name}");
+        }
     }
 
     #[test]

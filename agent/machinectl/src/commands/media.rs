@@ -133,6 +133,12 @@ fn machine(text: &str) -> Result<(MediumDocument, String), Failure> {
             ))
             .next("name the machine by the hardware address of one of its cards"));
         }
+        Some((_, machine)) if machine_config::medium::is_malformed_mac(machine) => {
+            return Err(Failure::usage(format!(
+                "--machine {text}: {machine} is not a valid MAC address"
+            ))
+            .next("write six pairs of hexadecimal digits, such as 52:54:00:ab:cd:01"));
+        }
         Some((file, machine)) => (file, Some(machine.to_owned())),
         None => (text, None),
     };
