@@ -13,6 +13,7 @@ mod agreement;
 mod bundle;
 pub mod checks;
 mod document;
+mod encoding;
 mod extras;
 pub mod foreign_files;
 mod foreign_names;
@@ -45,6 +46,7 @@ mod yaml;
 
 pub use agreement::{clashes, disagreements};
 pub use bundle::Bundle;
+pub use encoding::decoded;
 pub use ipnet::IpNet;
 pub use machine::MachineConfig;
 pub use other_minor::problems_with;

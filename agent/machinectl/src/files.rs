@@ -36,25 +36,7 @@ fn up_to(most: u64, path: &Path) -> Result<Vec<u8>, Failure> {
     };
     outcome
         .map_err(|error| Failure::usage(format!("read {}: {}", path.display(), plain(&error))))?;
-    Ok(decoded(bytes))
-}
-
-/// UTF-16 that says what it is, as PowerShell's `>` writes it, becomes UTF-8, whose own mark goes: files are joined. Anything
-/// else stays.
-fn decoded(bytes: Vec<u8>) -> Vec<u8> {
-    let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
-        [0xef, 0xbb, 0xbf, text @ ..] => return text.to_vec(),
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return bytes,
-    };
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units = pairs.iter().skip(1).map(|pair| unit(*pair));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    match text {
-        Ok(text) if rest.is_empty() => text.into_bytes(),
-        _ => bytes,
-    }
+    Ok(machine_config::decoded(bytes))
 }
 
 /// More than any file that is written back whole.
@@ -378,31 +360,6 @@ mod tests {
         assert_eq!(read_text(&path).unwrap().len() as u64, LARGEST);
         file.set_len(LARGEST + 1).unwrap();
         assert!(read_text(&path).unwrap_err().message.contains("16 MiB"));
-    }
-
-    #[test]
-    fn what_says_that_it_is_utf_16_is_read_as_such() {
-        let text = "kind: é\n";
-        let little = std::iter::once(0xfeff).chain(text.encode_utf16());
-        let little: Vec<u8> = little.flat_map(u16::to_le_bytes).collect();
-        let big: Vec<u8> = little
-            .chunks(2)
-            .flat_map(|pair| [pair[1], pair[0]])
-            .collect();
-        for bytes in [little, big] {
-            assert_eq!(decoded(bytes), text.as_bytes());
-        }
-        assert_eq!(
-            decoded(format!("\u{feff}{text}").into_bytes()),
-            text.as_bytes()
-        );
-        for bytes in [
-            b"a".to_vec(),
-            vec![0xff, 0xfe, 0x00],
-            vec![0xff, 0xfe, 0x00, 0xd8],
-        ] {
-            assert_eq!(decoded(bytes.clone()), bytes);
-        }
     }
 
     #[test]

@@ -63,9 +63,20 @@ pub fn credential(name: &str) -> anyhow::Result<Option<(Secret, String)>> {
     };
     let path = Path::new(&directory).join(name);
     let whose = format!("the credential {name}");
-    match std::fs::read_to_string(&path) {
-        Ok(text) => Ok(Some((Secret::new(text), whose))),
+    match std::fs::read(&path) {
+        Ok(bytes) => {
+            let text = decode(bytes)
+                .with_context(|| format!("{whose} is neither UTF-8 nor UTF-16 text"))?;
+            Ok(Some((text, whose)))
+        }
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(e).with_context(|| format!("cannot read {whose}")),
     }
+}
+
+/// Decodes a config file as `machinectl validate` does.
+fn decode(bytes: Vec<u8>) -> Option<Secret> {
+    String::from_utf8(machine_config::decoded(bytes))
+        .ok()
+        .map(Secret::new)
 }

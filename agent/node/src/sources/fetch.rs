@@ -64,11 +64,8 @@ pub async fn get(Asked { url, digest, pin }: Asked<'_>) -> anyhow::Result<Secret
         found.eq_ignore_ascii_case(digest),
         "what is behind {place} has SHA-256 {found}, not the {digest} of the kernel's command line"
     );
-    let text = String::from_utf8(body.into());
-    let text = text
-        .ok()
-        .with_context(|| format!("what is behind {place} is not UTF-8"))?;
-    Ok(Secret::new(text))
+    super::decode(body.into())
+        .with_context(|| format!("what is behind {place} is not UTF-8 or UTF-16 text"))
 }
 
 async fn ask(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {

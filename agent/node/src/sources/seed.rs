@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use machine_pki::Secret;
 use rustix::fs::OFlags;
 
+use crate::boot;
 use crate::systemd::Systemd;
 
 /// udev's link to a disk that is called cidata (image/tree/usr/lib/udev/rules.d).
@@ -18,6 +19,7 @@ pub const DEVICE: &str = "/dev/machined/seed";
 const MOUNT: &str = "run-machined\\x2dseed.mount";
 
 const USER_DATA: &str = "/run/machined-seed/user-data";
+const NETWORK_CONFIG: &str = "/run/machined-seed/network-config";
 
 /// Its document, if there is such a disk.
 pub async fn read(device: &Path) -> anyhow::Result<Option<Secret>> {
@@ -27,6 +29,11 @@ pub async fn read(device: &Path) -> anyhow::Result<Option<Secret>> {
     let systemd = Systemd::default();
     systemd.start(MOUNT).await?;
     let read = tokio::task::spawn_blocking(|| text(Path::new(USER_DATA))).await;
+    if Path::new(NETWORK_CONFIG).exists() {
+        boot::console(
+            "machined: the seed's network-config is not read: set addresses in machine.network.interfaces, or use DHCP",
+        );
+    }
     let unmounted = systemd.stop(MOUNT).await;
     let text = read?.context("read user-data of the NoCloud seed")?;
     unmounted?;
@@ -47,21 +54,17 @@ fn text(path: &Path) -> anyhow::Result<Secret> {
         .open(path)?;
     ensure!(file.metadata()?.is_file(), "it is no file");
     let most = machined_proto::DOCUMENT_LIMIT as u64;
-    let mut text = String::new();
-    file.take(most + 1).read_to_string(&mut text)?;
-    let text = Secret::new(text);
-    ensure!(
-        text.expose().len() as u64 <= most,
-        "it has more than {most} bytes"
-    );
-    Ok(text)
+    let mut bytes = Vec::new();
+    file.take(most + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= most, "it has more than {most} bytes");
+    super::decode(bytes).context("it is neither UTF-8 nor UTF-16 text")
 }
 
 fn is_cloud_init(text: &str) -> bool {
     let first = text.lines().next().unwrap_or_default();
-    first.starts_with("#cloud-")
-        || first.starts_with("#!")
-        || first.starts_with("Content-Type: multipart")
+    // People learn that user-data starts with #cloud-config, and to YAML that line is a comment.
+    let is_comment = first.starts_with("#cloud-") || first.starts_with("#!");
+    (is_comment && !text.contains("machined/v1")) || first.starts_with("Content-Type: multipart")
 }
 
 #[cfg(test)]
@@ -74,6 +77,7 @@ mod tests {
         for text in ["#cloud-config\nusers: []", "#!/bin/sh\n", "#cloud-boothook"] {
             assert!(is_cloud_init(text), "{text}");
         }
+        assert!(!is_cloud_init("#cloud-config\napiVersion: machined/v1\n"));
         assert!(!is_cloud_init("# cp1\napiVersion: machined/v1\n"));
     }
 
@@ -83,6 +87,8 @@ mod tests {
         let at = |name: &str| disk.path().join(name);
         crate::durable::replace(&at("good"), b"apiVersion", 0o600).unwrap();
         assert_eq!(text(&at("good")).unwrap().expose(), "apiVersion");
+        crate::durable::replace(&at("utf16"), b"\xff\xfea\0p\0i\0", 0o600).unwrap();
+        assert_eq!(text(&at("utf16")).unwrap().expose(), "api");
         std::os::unix::fs::symlink("good", at("link")).unwrap();
         std::fs::create_dir(at("folder")).unwrap();
         rustix::fs::mkfifoat(rustix::fs::CWD, at("pipe"), 0o600.into()).unwrap();
