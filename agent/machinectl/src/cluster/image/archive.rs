@@ -80,10 +80,22 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
     .arg(&file);
     ran(tar.arg("--directory").arg(&folder), "tar")?;
     // What has its name is whole, also after a power cut.
-    let synced = File::open(&folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
-    synced.map_err(make)?;
+    sync_tree(&folder).map_err(make)?;
     std::fs::rename(&folder, &place).map_err(make)?;
     Ok(place)
+}
+
+/// Flushes a folder and everything in it. `syncfs` would do that in one call, but only Linux has it.
+fn sync_tree(folder: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(folder)? {
+        let entry = entry?;
+        match entry.file_type()? {
+            kind if kind.is_dir() => sync_tree(&entry.path())?,
+            kind if kind.is_file() => File::open(entry.path())?.sync_all()?,
+            _ => {}
+        }
+    }
+    File::open(folder)?.sync_all()
 }
 
 #[cfg(test)]
