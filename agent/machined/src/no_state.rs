@@ -15,6 +15,9 @@ const MOUNTS: [(&str, &str); 2] = [
     ("/var/lib/etcd", "var-lib-etcd.mount"),
 ];
 
+/// Bind mounts of folders in /var. They come before [`PLACES`], which creates files in /opt.
+const HOST_FOLDERS: [&str; 4] = ["home.mount", "mnt.mount", "opt.mount", "srv.mount"];
+
 /// What makes the places in /var that programs expect: at boot there was no /var to make them in.
 const PLACES: &str = "machined-places.service";
 
@@ -47,7 +50,7 @@ pub async fn run() -> anyhow::Result<()> {
 }
 
 async fn again(systemd: &Systemd) -> Result<(), NodeError> {
-    for (_, unit) in MOUNTS {
+    for unit in MOUNTS.map(|(_, unit)| unit).into_iter().chain(HOST_FOLDERS) {
         systemd.start(unit).await?;
     }
     systemd.restart(PLACES).await?;

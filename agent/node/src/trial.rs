@@ -172,6 +172,12 @@ impl Record {
         durable::replace(path, &bytes, 0o600).with_context(|| format!("write {}", path.display()))
     }
 
+    /// Whether an agent from before health windows, sealed rollout records and a persistent `/opt`
+    /// requested this trial. Such an agent records no health endpoints.
+    pub fn started_by_older_agent(&self) -> bool {
+        self.before.healthy.is_none()
+    }
+
     /// Whether the machine has restarted since this trial was requested, and the trial has not run.
     fn never_ran(&self, boot: &str) -> bool {
         self.boot != boot && self.starts == 0 && self.outcome.is_none()
@@ -243,10 +249,9 @@ pub fn kept_unchecked() -> Option<Version> {
         .filter(|to| *to == release::running() && !is_one())
 }
 
-/// Returns the running version if the upgrade to it was started by an agent from before health
-/// windows and sealed rollout records. Such an agent records no health endpoints.
+/// Returns the running version if [an older agent](Record::started_by_older_agent) started the upgrade to it.
 pub fn upgraded_by_older_agent() -> Option<Version> {
-    let record = Record::last().filter(|record| record.before.healthy.is_none())?;
+    let record = Record::last().filter(Record::started_by_older_agent)?;
     record.to.filter(|to| *to == release::running())
 }
 

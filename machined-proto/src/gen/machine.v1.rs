@@ -823,6 +823,9 @@ pub struct CheckRollbackResponse {
     /// Why the machine cannot boot `version` now.
     #[prost(string, repeated, tag = "3")]
     pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Consequences of the rollback that do not prevent it.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetMinorsRequest {}

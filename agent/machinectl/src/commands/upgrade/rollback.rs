@@ -97,6 +97,9 @@ fn select(checked: Vec<Outcome<(Asked, CheckRollbackResponse)>>) -> Selection {
     let mut selection = Selection::default();
     for Outcome { target, result } in checked {
         let Ok((asked, check)) = result else { continue };
+        for warning in &check.warnings {
+            crate::tell!("{}: warning: {warning}", target.label());
+        }
         if check.version.is_empty() {
             selection
                 .skipped

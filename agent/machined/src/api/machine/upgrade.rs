@@ -264,6 +264,15 @@ impl Machine {
             Err(reason) => answer.unavailable = reason,
             Ok(version) => {
                 answer.version = version.to_string();
+                if system
+                    .trial
+                    .as_ref()
+                    .is_some_and(|trial| trial.started_by_older_agent())
+                {
+                    answer.warnings.push(format!(
+                        "version {version} keeps /opt, /mnt, /srv and /home in memory, so pods will find them empty. Their files stay in /var/host, and reappear with the next upgrade"
+                    ));
+                }
                 answer
                     .refused
                     .extend(self.refusal_to_boot(&system, version).await);
