@@ -347,7 +347,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         )],
     ),
     (
-        "raise a minor, or take an API server's back",
+        "raise a minor, take an API server's back, or take missing minors from etcd's data",
         "killed or power cut: the minors are those of before or of after; once it was answered, of after",
         &[test(
             "agent/node/src/crash_matrix/minors.rs",

@@ -11,8 +11,8 @@ use machine_plan::desired::Desired;
 use machine_plan::facts::HostFacts;
 use machine_plan::membership::{Member, MemberId};
 use machine_plan::observed::{Probe, Room};
-use machine_plan::render::ENCRYPTED;
-use machine_plan::snapshot::encrypted;
+use machine_plan::render::{EMBEDDED_ETCD, ENCRYPTED};
+use machine_plan::snapshot::{data_versions, encrypted};
 use sha2::{Digest, Sha256};
 
 use crate::backup::folder::Folder;
@@ -256,12 +256,17 @@ async fn a_copy_tells_which_secrets_are_encrypted_in_it() {
     assert_eq!(lab.take(|_| {}).await.failed, None);
     let [name] = &lab.names()[..] else { panic!() };
     let file = std::fs::File::open(lab.backup.folder.data(name)).unwrap();
-    let found = encrypted(|at, length| {
+    let read = |at, length| {
         let mut part = vec![0; length];
         file.read_exact_at(&mut part, at)?;
         Ok(part)
-    });
-    let found = found.unwrap();
+    };
+    let versions = data_versions(read).unwrap();
+    assert_eq!(
+        (versions.etcd, versions.kubernetes),
+        (Some(EMBEDDED_ETCD), None)
+    );
+    let found = encrypted(read).unwrap();
     let names: Vec<_> = found.iter().map(|one| one.name.as_str()).collect();
     assert_eq!(names[..5], ["a/3", "a/2", "a/4", "a/29", "a/5"]);
     assert!((8..12).contains(&names.len()), "{names:?}");
