@@ -80,13 +80,10 @@ fn the_database_stops_cleanly_and_a_crashing_kubelet_is_rolled_back() -> anyhow:
             .join()
             .map_err(|_| anyhow!("machinectl upgrade"))?
     })?;
-    ensure!(
-        failed
-            .stderr
-            .contains("went back to version 0.0.0: kubelet"),
-        "{}",
-        failed.stderr
-    );
+    // The final reason is that of the last health check, which may name etcd, because kubelet starts etcd.
+    for words in ["kubelet.service does not run", "went back to version 0.0.0"] {
+        ensure!(failed.stderr.contains(words), "{}", failed.stderr);
+    }
     machine.cut_power();
     shop.done();
     Ok(())

@@ -316,7 +316,8 @@ async fn proven(
             progress.tell("version", &state);
             match system.state.as_str() {
                 "kept" if system.running == version => return Ok(()),
-                "went-back" => {
+                // The agent reports this state before it reboots, while it still runs the failed version.
+                "went-back" if system.running != version => {
                     let message = format!(
                         "{target}: went back to version {}: {}",
                         system.running, system.message
