@@ -192,11 +192,11 @@ e2e-namespaces filter="": (run-suite "namespaces" filter)
 [private]
 e2e-namespaces-long filter="": (conformance-suite-for filter) (run-suite "namespaces-long" filter)
 
-# first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 20 min
+# first boot to Ready, ISO install, upgrade and rollback; part of `test` | QEMU | 30 min
 [private]
 e2e-booted filter="": test-images (run-suite "stories" filter)
 
-# faults, joining workers, volumes, reset, reinstall, a rollout, 30 conformance tests | QEMU | over 1 h
+# faults, joining workers, volumes, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
 [private]
 e2e-booted-long filter="": (conformance-suite-for filter) media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
     @.ci/tool docker-registry >/dev/null
