@@ -18,7 +18,7 @@ default:
 
 # Boots one VM, bootstraps a cluster on it, and shows the node and its pods.
 [group('try')]
-demo:
+demo: setup
     @.ci/phases.py binaries image qemu demo-cluster
 
 # Boots three control planes and a worker, replaces a lost machine and recovers a lost quorum. Up to an hour without KVM.
@@ -32,12 +32,12 @@ demo-cluster:
 
 # Everything that needs no VM. Run it before each commit.
 [group('test')]
-check:
+check: setup
     @.ci/phases.py lint rooms test-binaries binaries unit adapters namespaces
 
 # `check` and the default booted tests. CI runs this.
 [group('test')]
-test:
+test: setup
     @.ci/phases.py lint rooms test-binaries binaries unit adapters namespaces test-images booted
 
 # Runs an end-to-end suite, or one test of it. Without arguments, lists the suites.
