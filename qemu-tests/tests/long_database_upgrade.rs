@@ -80,10 +80,8 @@ fn the_database_stops_cleanly_and_a_crashing_kubelet_is_rolled_back() -> anyhow:
             .join()
             .map_err(|_| anyhow!("machinectl upgrade"))?
     })?;
-    // The final reason is that of the last health check, which may name etcd, because kubelet starts etcd.
-    for words in ["kubelet.service does not run", "went back to version 0.0.0"] {
-        ensure!(failed.stderr.contains(words), "{}", failed.stderr);
-    }
+    let reason = "went back to version 0.0.0: kubelet";
+    ensure!(failed.stderr.contains(reason), "{}", failed.stderr);
     machine.cut_power();
     shop.done();
     Ok(())

@@ -77,6 +77,18 @@ struct Fake {
     seen: Seen,
 }
 
+impl Fake {
+    /// After a failed trial, the first answer comes from the failed version, before its reboot.
+    fn system(&self) -> SystemVersions {
+        let mut system = self.seen.system.lock().unwrap();
+        let answer = system.clone();
+        if system.state == "went-back" && system.running == system.tried {
+            (system.running, system.other) = (answer.other.clone(), answer.running.clone());
+        }
+        answer
+    }
+}
+
 #[allow(dead_code, reason = "each test file uses a part of this one")]
 pub fn authority() -> Authority {
     Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap()
@@ -450,8 +462,7 @@ impl MachineService for Fake {
             generation: 2,
             settled: well,
             node_ready: well,
-            system: Some(self.seen.system.lock().unwrap().clone())
-                .filter(|system| !system.running.is_empty()),
+            system: Some(self.system()).filter(|system| !system.running.is_empty()),
             ..Default::default()
         })
     }
@@ -780,6 +791,7 @@ impl MachineService for Fake {
         system.tried = version.clone();
         if self.seen.mood == Mood::GoesBack {
             system.state = "went-back".into();
+            system.other = std::mem::replace(&mut system.running, version.clone());
             system.message = "kubelet.service does not run".into();
         } else {
             system.state = "kept".into();

@@ -104,13 +104,30 @@ impl HealthCheck {
             {
                 Evidence::Silence("etcd has no quorum".to_owned())
             }
-            failure @ Evidence::Fails(_) => failure,
-            Evidence::Works => match (unhealthy.first(), self.restarted(sample)) {
-                (Some(name), _) => Evidence::Fails(format!("{name} fails its health check")),
-                (None, Some(unit)) => Evidence::Fails(format!("{unit} keeps restarting")),
-                (None, None) => Evidence::Works,
-            },
+            servers => self
+                .failure_of_units(sample, &unhealthy)
+                .map(Evidence::Fails)
+                .unwrap_or_else(|| match (servers, unhealthy.first()) {
+                    (Evidence::Works, Some(name)) => {
+                        Evidence::Fails(format!("{name} fails its health check"))
+                    }
+                    (servers, _) => servers,
+                }),
         }
+    }
+
+    /// A unit's failure is reported before a server's: kubelet starts etcd and the API server, so kubelet is the likely cause.
+    fn failure_of_units(
+        &self,
+        sample: &HealthSample,
+        unhealthy: &BTreeSet<&str>,
+    ) -> Option<String> {
+        if let Some(unit) = self.restarted(sample) {
+            return Some(format!("{unit} keeps restarting"));
+        }
+        unhealthy
+            .contains(KUBELET)
+            .then(|| format!("{KUBELET} fails its health check"))
     }
 
     /// The components that have to be healthy and are not.
@@ -212,6 +229,26 @@ mod tests {
             run(healthy().works, restarts),
             rolled_back("kubelet.service keeps restarting", 600)
         );
+    }
+
+    #[test]
+    fn a_failing_kubelet_is_blamed_for_the_static_pods_that_it_does_not_start() {
+        for (restarts_per_sample, reason) in [
+            (1, "kubelet.service keeps restarting"),
+            (0, "kubelet fails its health check"),
+        ] {
+            let no_pods = |sample: &mut HealthSample, second: u32| {
+                sample.works.serves.clear();
+                for name in [KUBELET, ETCD, API_SERVER] {
+                    fail(sample, name);
+                }
+                let restarts = second / 10 * restarts_per_sample;
+                sample
+                    .restarts
+                    .insert("kubelet.service".to_owned(), restarts);
+            };
+            assert_eq!(run(healthy().works, no_pods), rolled_back(reason, 600));
+        }
     }
 
     #[test]
