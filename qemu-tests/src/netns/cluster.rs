@@ -277,6 +277,11 @@ impl Cluster {
         self.power_on(&[name])
     }
 
+    /// Sets the agent that machines run from their next boot on, and returns the previous one.
+    pub fn set_agent(&mut self, binary: PathBuf) -> PathBuf {
+        std::mem::replace(&mut self.programs.machined, binary)
+    }
+
     /// Cuts a machine's cable, or joins it.
     pub fn cable(&mut self, name: &str, whole: bool) -> anyhow::Result<()> {
         let what = if whole { "whole" } else { "cut" };
