@@ -126,8 +126,11 @@ assemble() {
     # (machined-etcd-restore.service).
     programs "$etcd" "$root/usr/bin" etcd etcdutl
     programs "$containerd" "$root/usr/bin" containerd containerd-shim-runc-v2 ctr
-    # Those that the built-in network and the common add-ons chain.
-    programs "$cni" "$root/usr/lib/cni" bandwidth bridge firewall host-local loopback portmap ptp tuning
+    programs "$runc" "$root/usr/bin" runc
+    # Hard links, so that an add-on that overwrites one plugin leaves the others intact (opt-cni-bin.mount).
+    install -m 755 "$cni/cni" "$root/usr/lib/cni/"
+    find "$cni" -type l -printf '%f\n' | xargs -I NAME ln "$root/usr/lib/cni/cni" "$root/usr/lib/cni/NAME"
+    rm "$root/usr/lib/cni/cni"
     # What configs are checked against.
     echo "$kubernetes_version" >"$root/usr/lib/kubernetes/version"
     tar -C "$here/tree" --mode=u=rwX,go=rX,a-s -c . | tar -C "$root" --no-same-owner -x
@@ -162,6 +165,10 @@ assemble() {
     # Mounting NFS asks for the one, iSCSI for the other.
     cp -a "$base/root/etc/netconfig" "$etc/"
     install -D -m 644 "$base/root/etc/iscsi/iscsid.conf" -t "$etc/iscsi"
+    # AppArmor profiles include these files. The folder itself stays writable, for add-ons that install profiles.
+    mkdir "$etc/apparmor.d" "$etc/apparmor"
+    : >"$etc/apparmor/parser.conf"
+    for path in abi abstractions tunables; do ln -s "/usr/share/apparmor.d/$path" "$etc/apparmor.d/"; done
     printf 'passwd: files\ngroup: files\nshadow: files\nhosts: files dns\n' >"$etc/nsswitch.conf"
     printf '127.0.0.1 localhost\n::1 localhost\n' >"$etc/hosts"
     # Linux asks servers of NFS 4.2 for holes in files, and nfs-ganesha before 6.2 answers that whole files are holes.
@@ -182,7 +189,7 @@ manifest() {
     local root=$1 name path
     {
         echo "kubernetes $kubernetes_version"
-        for path in "$etcd" "$containerd" "$coredns" "$cni"; do
+        for path in "$etcd" "$containerd" "$runc" "$coredns" "$cni"; do
             name=${path##*/}
             echo "${name%%-*} $(cat "$path/VERSION")"
         done
@@ -194,7 +201,8 @@ manifest() {
 kubernetes=$(KEEP_GO_CACHE=1 "$here/kubernetes.sh") # the others go on with it
 kubernetes_version=$("$kubernetes/kubelet" --version | cut -d' ' -f2)
 older=$("$here/older.sh")
-{ read -r etcd; read -r containerd; read -r coredns; read -r cni; } < <("$here/components.sh" "etcd${ETCD_MINOR:+-$ETCD_MINOR}" containerd coredns cni)
+{ read -r etcd; read -r containerd; read -r runc; read -r coredns; read -r cni; } \
+    < <("$here/components.sh" "etcd${ETCD_MINOR:+-$ETCD_MINOR}" containerd runc coredns cni)
 [ -n "${cni:-}" ] || die "not all components are there"
 for all in "$(versions kubernetes "$kubernetes_version")" "$(versions etcd "$(cat "$etcd/VERSION")")"; do
     tr ' ' '\n' <<<"$all" | cut -d. -f1,2 | sort -CruV || die "$all: older minors are older than the image's own, and named newest first"
@@ -211,7 +219,7 @@ release_keys=$("$here/release-keys.sh")
 floor=$(release_bound RELEASE_FLOOR "$version")
 serial=$(keys_serial "$release_keys")
 # The image has its key in it, so this names no folder of the machine that builds.
-key=$( (echo "$base_key $version $floor $serial"; basename -a "$kubernetes" "$etcd" "$containerd" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
+key=$( (echo "$base_key $version $floor $serial"; basename -a "$kubernetes" "$etcd" "$containerd" "$runc" "$coredns" "$cni"; digest build.sh disk.sh tree embedded initrd older
     awk -F/ '{ print $NF }' <<<"$older"
     cat "$release_keys/root.pem" "$base/root/usr/share/machined/packages" "$base/boot/systemd-bootx64.efi" /bin/busybox /sbin/dmsetup
     [ -z "${SECUREBOOT_KEY:-}" ] || sha256sum <"$SECUREBOOT_KEY"

@@ -1,6 +1,6 @@
 #!/bin/bash
 # components.sh NAME...: builds programs from upstream's Go modules and prints the folder of each: kubernetes etcd etcd-3.6 containerd
-# coredns cni conformance. What is built and in which version stands in components/NAME/go.mod; KUBERNETES_MINOR=1.36 takes 1.36.mod
+# runc coredns cni conformance. What is built and in which version stands in components/NAME/go.mod; KUBERNETES_MINOR=1.36 takes 1.36.mod
 # beside it. Results live outside the tree, under a key made of everything that went in; only what is missing is built.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
@@ -17,7 +17,7 @@ flags=(-trimpath -buildvcs=false -gcflags=all=-dwarf=false) # the same bytes in 
 # of NAME: what is particular to it: the module file, the version of the module that it is named for, what is built
 # (of several programs in one each has a link), a package whose tests are a program, tags and linker flags, which are upstream's own.
 of() {
-    modfile=go.mod what=(.) links=() suite='' tags='' stamps=()
+    modfile=go.mod what=(.) links=() suite='' tags='' stamps=() CGO_ENABLED=0
     case $1 in
     kubernetes)
         [ -z "${KUBERNETES_MINOR:-}" ] || [ "$KUBERNETES_MINOR" = "$(minor_of go.mod)" ] || modfile=$KUBERNETES_MINOR.mod
@@ -30,9 +30,17 @@ of() {
     etcd-3.6) module=go.etcd.io/etcd/server/v3 links=(etcdutl) ;;
     containerd) module=github.com/containerd/containerd/v2 what=(. tool) links=(ctr) tags=urfave_cli_no_docs,no_btrfs,no_devmapper,no_zfs ;;
     coredns) module=github.com/coredns/coredns ;;
-    cni) module=github.com/containernetworking/plugins what=(tool) ;;
+    runc)
+        # runc enters namespaces from C code. It is linked dynamically, so it gets the image's fixes for glibc and libseccomp.
+        need_packages gcc libc6-dev libseccomp-dev pkgconf
+        module=github.com/opencontainers/runc what=(tool) tags=seccomp,urfave_cli_no_docs CGO_ENABLED=1
+        ;;
+    cni)
+        module=github.com/containernetworking/plugins
+        mapfile -t links < <(sed -n "s#^\t$module/plugins/.*/##p" "$here/components/cni/go.mod")
+        ;;
     conformance) module=k8s.io/kubernetes tags=selinux,notest,grpcnotrace what=(tool) suite=k8s.io/kubernetes/test/e2e ;;
-    *) die "$1 is none of kubernetes, etcd, etcd-3.6, containerd, coredns, cni, conformance" ;;
+    *) die "$1 is none of kubernetes, etcd, etcd-3.6, containerd, runc, coredns, cni, conformance" ;;
     esac
     version=$(version_in "$here/components/$1/$modfile" "$module")
     case $1 in
@@ -57,7 +65,8 @@ key_of() { # key_of NAME, after of: everything that goes in, the compiler too
         echo "${what[*]}$suite ${links[*]} $tags ${stamps[*]} ${flags[*]}"
         (cd "$folder" && go version)
         cat "$folder/$modfile" "$folder/${modfile%.mod}.sum"
-        cat "$folder"/*.go 2>/dev/null || true
+        cat "$folder"/*.{go,sh} 2>/dev/null || true
+        [ "$CGO_ENABLED" = 0 ] || dpkg-query -W gcc libc6-dev libseccomp-dev
     } | short_hash
 }
 
@@ -93,6 +102,10 @@ build() { # build NAME PLACE
     cd "$here/components/$name"
     log "$name $version: fetching its source"
     local its=("${flags[@]}" -modfile="$modfile" -tags "$tags")
+    if [ -e overlay.sh ]; then
+        ./overlay.sh "$work/overlay" >"$work/overlay.json"
+        its+=(-overlay "$work/overlay.json")
+    fi
     go list "${its[@]}" -deps -f '{{if .Stale}}{{.ImportPath}}{{end}}' "${what[@]}" ${suite:+"$suite"} >"$work/stale" 2>"$work/log" ||
         { grep -v '^go: downloading' "$work/log" >&2; die "the source of $name was not had"; }
     total=$(grep -c . "$work/stale" || true)

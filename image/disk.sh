@@ -23,7 +23,7 @@ veritysetup format --uuid $none --salt "$(echo "$key" | sha256sum | cut -c1-64)"
     --root-hash-file "$out/roothash" "$out/usr.erofs" "$out/usr.verity" >/dev/null
 hash=$(cat "$out/roothash")
 [ "$(stat -c %s "$out/usr.erofs")" -le $((slot << 20)) ] || die "/usr has more than $slot MiB"
-echo "usrhash=$hash systemd.machine_id=firmware console=ttyS0,115200n8 panic=10 quiet lsm=landlock,lockdown,yama" >"$out/cmdline"
+echo "usrhash=$hash systemd.machine_id=firmware console=ttyS0,115200n8 panic=10 quiet lsm=landlock,lockdown,yama,apparmor,bpf" >"$out/cmdline"
 
 mkdir "$out/boot"
 cp -l "$base"/boot/{ukify,linuxx64.efi.stub,microcode} "$out/boot/"

@@ -61,7 +61,7 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
     // A thaw allows again what a freeze has forbidden, and no more.
     nothing_else_is_allowed(&mut hypervisor)?;
     machine.sh("! systemctl is-active machined-thaw", 30)?;
-    let write = "for folder in /home /mnt /opt /srv /opt/cni/bin; do echo data >$folder/kept; done";
+    let write = "systemctl start opt-cni-bin.mount && for folder in /home /mnt /opt /srv /opt/cni/bin; do echo data >$folder/kept; done";
     machine.sh(write, 30)?;
     hypervisor.shut_down()?;
     machine.console("reboot: Power down", 120)?;
@@ -72,7 +72,8 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
         "until journalctl -b -u systemd-logind | grep 'Watching system buttons'; do sleep 1; done";
     machine.sh(listens, 120)?;
     // Pods' host paths survive a reboot, and the CNI plugins are those of the running image.
-    let kept = "cat /home/kept /mnt/kept /opt/kept /srv/kept && test ! -e /opt/cni/bin/kept && test -x /opt/cni/bin/bridge";
+    let kept = "systemctl start opt-cni-bin.mount && cat /home/kept /mnt/kept /opt/kept /srv/kept && \
+                test ! -e /opt/cni/bin/kept && test -x /opt/cni/bin/bridge";
     machine.sh(kept, 30)?;
     Hypervisor::of(&shop, &spec)?.press_button()?;
     machine.console("reboot: Power down", 120)?;

@@ -106,7 +106,7 @@ pub fn image(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         "image with all components, zstd -19 --long",
         "MB",
         megabytes(bytes),
-        140.0,
+        155.0,
     );
     let parts: Vec<_> = lines.collect();
     table.note(format!(
