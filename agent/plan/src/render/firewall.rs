@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
-use machine_config::{Ingress, MachineConfig};
+use machine_config::{Ingress, MachineConfig, ProxyMode};
 
 use super::args::last;
 use super::keepalived::{NOT_FORWARDED, peers};
@@ -23,10 +23,10 @@ pub const MACHINE_API_PORT: u16 = 50_000;
 /// The API server's `--service-node-port-range`, where it is not told otherwise.
 const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
-/// What the common pod networks send from node to node: BGP, Cilium's health checks, Typha; Geneve, VXLAN
+/// What the common pod networks send from node to node: BGP, Cilium's health checks and Hubble, Typha; Geneve, VXLAN
 /// (also Flannel's and Cilium's port), WireGuard (Flannel's and Calico's, Cilium's); IP in IP and ESP.
 const OVERLAYS: [&str; 3] = [
-    "tcp dport { 179, 4240, 5473 }",
+    "tcp dport { 179, 4240, 4244, 5473 }",
     "udp dport { 4789, 6081, 8472, 51820-51821, 51871 }",
     "meta l4proto { 4, 50 }",
 ];
@@ -61,7 +61,7 @@ pub fn firewall(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
                 nodes: &nodes,
                 pods: config.pod_subnets(),
             };
-            text = chain.input(config, &peers(config, facts));
+            text = chain.input(config, facts.node_ip, &peers(config, facts));
         }
         if hides_pods {
             masquerade(&mut text, config.pod_subnets());
@@ -193,6 +193,14 @@ fn masquerade(text: &mut String, pods: &[IpNet]) {
     text.push_str("    }\n");
 }
 
+/// IPVS takes a service's packets from the input hook at priority 99. A later chain never sees the packets that IPVS forwards, and
+/// still filters all other ports of the addresses on `kube-ipvs0`.
+const AFTER_IPVS: &str = "110";
+
+fn uses_ipvs(config: &MachineConfig) -> bool {
+    config.role().has_node() && config.proxy().enabled && config.proxy().mode == ProxyMode::Ipvs
+}
+
 struct Chain<'a> {
     text: String,
     nodes: &'a [IpNet],
@@ -201,10 +209,21 @@ struct Chain<'a> {
 
 impl Chain<'_> {
     /// What is for this machine itself. What it forwards, pods' and services' packets, is not filtered.
-    fn input(mut self, config: &MachineConfig, peers: &BTreeSet<IpAddr>) -> String {
-        self.text.push_str(
-            "    chain input {\n        type filter hook input priority filter; policy drop;\n",
-        );
+    fn input(
+        mut self,
+        config: &MachineConfig,
+        node_ip: IpAddr,
+        peers: &BTreeSet<IpAddr>,
+    ) -> String {
+        self.text.push_str("    chain input {\n");
+        let priority = if uses_ipvs(config) {
+            AFTER_IPVS
+        } else {
+            "filter"
+        };
+        self.rule(format!(
+            "type filter hook input priority {priority}; policy drop;"
+        ));
         self.note("Whatever else is wrong here: who may change it gets in.");
         self.rule(format!("tcp dport {MACHINE_API_PORT} accept"));
         if config.role().is_control_plane() && config.virtual_ip().is_some() {
@@ -268,16 +287,37 @@ impl Chain<'_> {
             "Who announces addresses of services (MetalLB) speaks to the others of its kind.",
         );
         self.from(Peers::Nodes, "meta l4proto { 6, 17 } th dport 7946");
+        self.services(config, node_ip);
+        self.note("Pods reach the machine that they run on.");
+        self.from(Peers::Pods, "");
+        self.text.push_str("    }\n");
+        self.text
+    }
+
+    /// Accepts service traffic that ends on this machine.
+    fn services(&mut self, config: &MachineConfig, node_ip: IpAddr) {
         self.note("Services, also those that lead to this machine itself.");
         self.rule("ct status dnat accept");
         let ports = without(node_ports(config), &KUBELET_PORTS);
         if !ports.is_empty() {
             self.rule(format!("meta l4proto {{ 6, 17 }} th dport {ports} accept"));
         }
-        self.note("Pods reach the machine that they run on.");
-        self.from(Peers::Pods, "");
-        self.text.push_str("    }\n");
-        self.text
+        if uses_ipvs(config) {
+            self.note(
+                "IPVS has sent these to a pod on the host network, and does not mark them as DNAT.",
+            );
+            let ip = header(node_ip.is_ipv4());
+            self.rule(format!(
+                "{ip} daddr {node_ip} ct original {ip} daddr != {node_ip} accept"
+            ));
+            if !ports.is_empty() {
+                self.rule(format!(
+                    "meta l4proto {{ 6, 17 }} ct original proto-dst {ports} accept"
+                ));
+            }
+        }
+        self.note("Cilium marks the Ingress and Gateway API traffic that it hands to Envoy.");
+        self.rule("meta mark & 0xf00 == 0x200 accept");
     }
 
     /// What the document admits.

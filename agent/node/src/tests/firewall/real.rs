@@ -163,6 +163,19 @@ fn rules_are_replaced_as_a_whole_and_nobody_elses_are_touched() {
 }
 
 #[test]
+fn traffic_that_cilium_marks_for_its_proxy_is_accepted() {
+    let lab = lab();
+    let marks = "table inet cilium {\n chain prerouting {\n type filter hook prerouting priority raw;\n \
+        tcp dport 9100 meta mark set 0x12340200 notrack\n tcp dport 5000 meta mark set 0xa00\n }\n}\n";
+    lab.node.load(marks).unwrap();
+    for cluster in ["", "  proxy: {mode: ipvs}\n"] {
+        lab.node.load(&rules("worker", "", cluster)).unwrap();
+        let [_, stranger, _] = lab.admitted();
+        assert_eq!(stranger, [9100, 30080, 50000], "{cluster}");
+    }
+}
+
+#[test]
 fn a_connection_outlives_a_change_of_the_rules() {
     let lab = lab();
     let at = "192.0.2.1:50000".parse().unwrap();
