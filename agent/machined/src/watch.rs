@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use machine_node::conditions::{Condition, Source};
 use machine_node::host::{has_module, has_parameter};
+use machine_node::host_paths::HostPathCheck;
 use machine_node::journal::Journal;
 use machine_node::ledger::{Entry, Ledger};
 use machine_node::pods;
@@ -52,6 +53,7 @@ pub struct Watch {
     ends: BTreeMap<String, String>,
     etcd_silent: Option<Instant>,
     endpoint_silent: bool,
+    host_paths: HostPathCheck,
 }
 
 impl Watch {
@@ -66,6 +68,7 @@ impl Watch {
             ends: BTreeMap::new(),
             etcd_silent: None,
             endpoint_silent: false,
+            host_paths: HostPathCheck::default(),
         }
     }
 
@@ -98,6 +101,7 @@ impl Watch {
         };
         let mut found = of(&look);
         found.extend(known);
+        found.extend(self.host_paths.conditions());
         board.set_conditions(Source::Look, found);
         loops
     }

@@ -59,6 +59,8 @@ pub enum Kind {
     UpgradeFailed,
     /// The last reset could not wipe a disk.
     DiskNotWiped,
+    /// A pod writes to a host path that is lost at the next reboot.
+    HostPathInMemory,
     /// An action failed; it is tried again.
     StageFailed,
 }
@@ -66,7 +68,7 @@ pub enum Kind {
 impl Kind {
     /// All of them.
     #[cfg(test)]
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::DiskFull,
         Self::DiskReadOnly,
         Self::StateUnreadable,
@@ -91,6 +93,7 @@ impl Kind {
         Self::BackupFailed,
         Self::UpgradeFailed,
         Self::DiskNotWiped,
+        Self::HostPathInMemory,
         Self::StageFailed,
     ];
 
@@ -121,6 +124,7 @@ impl Kind {
             Self::BackupFailed => "backup-failed",
             Self::UpgradeFailed => "upgrade-failed",
             Self::DiskNotWiped => "disk-not-wiped",
+            Self::HostPathInMemory => "host-path-in-memory",
             Self::StageFailed => "stage-failed",
         }
     }
@@ -177,6 +181,9 @@ impl Kind {
             }
             Self::DiskNotWiped => {
                 "the disk still has its data: reset again with --disk SERIAL, or erase it elsewhere"
+            }
+            Self::HostPathInMemory => {
+                "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
             }
             Self::StageFailed => "it is tried again; see machinectl events",
         }

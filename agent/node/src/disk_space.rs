@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 
 use machine_plan::observed::{Probe, Room};
 
-/// The state partition and, where it is one of its own, etcd's.
-const PLACES: [&str; 2] = ["/var", "/var/lib/etcd"];
+/// The state partition, etcd's if it has its own, and the two file systems in memory that pods are most likely to fill.
+const PLACES: [&str; 4] = ["/var", "/var/lib/etcd", "/", "/etc"];
 
 /// By mount point; a place on the same file system as one before is left out.
 pub fn look() -> BTreeMap<String, Probe<Room>> {

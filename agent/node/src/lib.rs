@@ -29,6 +29,7 @@ mod firmware;
 mod fsync;
 pub mod hardware_watchdog;
 pub mod host;
+pub mod host_paths;
 pub mod image;
 pub mod install;
 pub mod journal;

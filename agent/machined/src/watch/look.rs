@@ -202,7 +202,12 @@ fn file_systems(look: &Look<'_>, found: &mut Vec<Condition>) {
         let Probe::Seen(room) = probe else { continue };
         let was = |c: &Condition| c.kind == Kind::DiskFull && c.object == *place;
         if let Some(message) = short_of(room, look.before.iter().any(was)) {
-            found.push(Condition::new(Kind::DiskFull, place, message));
+            let full = Condition::new(Kind::DiskFull, place, message);
+            found.push(if place.starts_with("/var") {
+                full
+            } else {
+                full.next("this file system is in memory: delete the files that pods wrote there, or reboot")
+            });
         }
     }
 }
