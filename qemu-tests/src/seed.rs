@@ -27,6 +27,22 @@ pub fn seed_in_a_drive(medium: &Path, config: &Path) -> anyhow::Result<()> {
     run("xorriso", &words)
 }
 
+/// Adds a `network-config` in Proxmox's format to a seed disk. It gives the machine's NIC this static address.
+pub fn add_static_address(disk: &Path, address: &str) -> anyhow::Result<()> {
+    let file = disk.with_extension("network-config");
+    let text = format!(
+        "version: 1\nconfig:\n- type: physical\n  name: eth0\n  mac_address: '52:54:00:12:34:56'\n  subnets:\n  \
+         - {{type: static, address: '{address}', netmask: '255.255.255.0', gateway: '10.0.2.2'}}\n\
+         - {{type: nameserver, address: ['10.0.2.3'], search: [example]}}\n"
+    );
+    put(&file, &text)?;
+    let name = "::network-config".as_ref();
+    run(
+        "mcopy",
+        &["-i".as_ref(), disk.as_os_str(), file.as_os_str(), name],
+    )
+}
+
 /// With a label as only FAT has it.
 pub fn seed_on_a_disk(disk: &Path, user_data: &Path) -> anyhow::Result<()> {
     std::fs::File::create(disk)?.set_len(4 << 20)?;

@@ -1,8 +1,13 @@
 //! A machine that finds its first config itself: as a systemd credential, or on the small medium that hypervisors give it.
 
 use qemu_tests::{
-    Image, Machine, Spec, Workshop, lone_control_plane, put, seed_in_a_drive, seed_on_a_disk,
+    Image, Machine, Spec, Workshop, add_static_address, lone_control_plane, machinectl, put,
+    seed_in_a_drive, seed_on_a_disk,
 };
+
+/// QEMU's DHCP server offers the same address, but as a dynamic one, and without a gateway or a search domain.
+const HAS_SEED_NETWORK: &str = "until ip -o address | grep ' 10.0.2.15/24 ' | grep -v dynamic && ip route | grep '^default via 10.0.2.2 ' && \
+                                grep -x 'search example' /run/systemd/resolve/resolv.conf; do sleep 1; done";
 
 #[test]
 fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
@@ -19,7 +24,7 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
     machine.console("cp1 serves the machine API, generation 1", 180)?;
     machine.cut_power();
 
-    // Beside a trust anchor anybody's stick counts for nothing.
+    // A machine with an enrolment bundle takes no config from a seed.
     let cdrom = home.join("seed.iso");
     seed_in_a_drive(&cdrom, &config)?;
     let anchored = Spec {
@@ -29,7 +34,7 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
         ..spec.clone()
     };
     let machine = Machine::boot(&image, &shop, &anchored)?;
-    machine.console("a NoCloud seed counts for nothing", 180)?;
+    machine.console("the NoCloud seed's user-data is ignored", 180)?;
     machine.cut_power();
 
     let mut spec = spec;
@@ -50,14 +55,33 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
     put(&cloud, "#cloud-config\nhostname: cp1\n")?;
     let disk = home.join("seed.img");
     seed_on_a_disk(&disk, &cloud)?;
+    add_static_address(&disk, "10.0.2.15")?;
     let given = Spec {
         name: "third".to_owned(),
         extra_disk: Some(disk),
-        shell: false,
         ..spec
     };
-    let machine = Machine::boot(&image, &shop, &given)?;
+    let mut machine = Machine::boot(&image, &shop, &given)?;
     machine.console("user-data of the NoCloud seed is cloud-init's", 180)?;
+    machine.sh(HAS_SEED_NETWORK, 60)?;
+    machine.cut_power();
+
+    // The address stays when the seed is gone, and a config that names no interface keeps it.
+    let without_seed = Spec {
+        extra_disk: None,
+        credentials: anchored.credentials,
+        ..given
+    };
+    let mut machine = Machine::boot(&image, &shop, &without_seed)?;
+    machine.console("applied the seed's network-config", 180)?;
+    machine.sh(HAS_SEED_NETWORK, 60)?;
+    let (node, config) = (format!("cp1={}", machine.api), config.display().to_string());
+    machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
+    machine.sh(
+        "until test -e /etc/containerd/config.toml; do sleep 1; done",
+        120,
+    )?;
+    machine.sh(HAS_SEED_NETWORK, 60)?;
     machine.cut_power();
     shop.done();
     Ok(())

@@ -34,6 +34,7 @@ mod scalar;
 mod schema;
 mod scrubber;
 mod secrets;
+mod seed_network;
 mod stream;
 mod structure;
 mod suggest;
@@ -61,6 +62,7 @@ pub use secrets::{
     CaPair, ClusterSecrets, EncryptionKeys, EtcdClient, MACHINE_GROUP, MachineIdentity,
     RegistryClient, ServiceAccount, User,
 };
+pub use seed_network::{is_seed_network, read_seed_network};
 pub use types::{
     Arg, BackupStore, Bond, BondMode, Cidr, Component, ComponentSource, Containerd, DataVolume,
     DiskSelector, DiskSize, EMBEDDED_IMAGE, Endpoint, EtcdBackup, EtcdRunAs, Firewall, Hardware,

@@ -34,6 +34,8 @@ pub enum Found {
     Machine(Box<Document>),
     /// A cluster's secrets and nothing else.
     Secrets(PathBuf),
+    /// The `network-config` of a NoCloud seed.
+    SeedNetwork(PathBuf),
 }
 
 /// Why a file is neither.
@@ -55,6 +57,14 @@ pub fn read(paths: &[PathBuf], secrets: Option<&Path>) -> Result<Vec<Document>, 
         match found {
             Ok(Found::Machine(document)) => documents.push(*document),
             Ok(Found::Secrets(path)) => apart.push(path),
+            Ok(Found::SeedNetwork(path)) => {
+                let message = format!(
+                    "{}: this is a seed's network-config, not a machine config",
+                    path.display()
+                );
+                return Err(Failure::refused(message)
+                    .next("put the file on the NoCloud seed, beside user-data"));
+            }
             Err(refusal) => refused.push(refusal),
         }
     }
@@ -141,8 +151,14 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
         problems,
     };
     let own = files::read(path).map_err(|failure| refusal(failure, Vec::new()))?;
+    let listed = |problems: Problems| places(&[(path, 0)], &problems);
+    if machine_config::is_seed_network(&own) {
+        return match machine_config::read_seed_network(&own).map_err(listed) {
+            Ok(_) => Ok(Found::SeedNetwork(path.to_owned())),
+            Err(problems) => Err(refusal(told(path, &problems), problems)),
+        };
+    }
     if machine_config::holds_secrets_alone(&own) {
-        let listed = |problems: Problems| places(&[(path, 0)], &problems);
         return match machine_config::read_secrets(&own).map_err(listed) {
             Ok(_) => Ok(Found::Secrets(path.to_owned())),
             Err(problems) => Err(refusal(told(path, &problems), problems)),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use machine_config::MachineConfig;
+use machine_config::{MachineConfig, Network};
 use machine_plan::address::choose_node_ip;
 use machine_plan::facts::HostFacts;
 use nix::ifaddrs::getifaddrs;
@@ -77,6 +77,7 @@ pub fn look(config: &MachineConfig) -> HostFacts {
         subnets: subnets.into_iter().collect(),
         control_planes: Vec::new(),
         nameservers: nameservers(),
+        seed_network: Network::default(),
         memory: memory(),
         kernel_arguments: super::kernel_arguments::added(),
         swap: super::swap::is_on(),

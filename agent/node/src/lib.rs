@@ -145,6 +145,7 @@ impl Node {
     pub fn facts(&self, entry: &Entry) -> HostFacts {
         HostFacts {
             control_planes: self.ledger.control_planes(),
+            seed_network: sources::seed_network::stored(),
             ..facts::look(&entry.bundle.config)
         }
     }

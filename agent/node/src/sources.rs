@@ -2,6 +2,7 @@
 
 pub mod fetch;
 mod seed;
+pub mod seed_network;
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,16 +39,24 @@ pub async fn first(medium: &Medium, anchored: bool) -> anyhow::Result<Option<Fou
         let by = "credential";
         return Ok(Some(Found { text, by }));
     }
-    if !anchored && let Some(text) = seed::read(Path::new(seed::DEVICE)).await? {
+    let seed = seed::read(Path::new(seed::DEVICE)).await;
+    let (user_data, network_config) = match seed {
+        Ok(Some(seed)) => (Some(seed.user_data), seed.network_config),
+        Ok(None) => (None, None),
+        Err(error) => (Some(Err(error)), None),
+    };
+    // Also with an enrolment bundle: an address grants no access, just as one from DHCP does not.
+    seed_network::update(network_config).await;
+    if !anchored && let Some(text) = user_data {
         let by = "NoCloud seed";
-        return Ok(Some(Found { text, by }));
+        return Ok(Some(Found { text: text?, by }));
     }
     let cmdline = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
     let Some(asked) = fetch::asked(&cmdline)? else {
         anyhow::ensure!(
             !anchored || !Path::new(seed::DEVICE).exists(),
-            "a NoCloud seed counts for nothing on a machine that was given an enrolment bundle: bring the config with machinectl, or \
-             leave the bundle out"
+            "the NoCloud seed's user-data is ignored, because this machine has an enrolment bundle: send the config with machinectl, or \
+             remove the bundle"
         );
         return Ok(None);
     };

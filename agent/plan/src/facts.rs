@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use machine_config::Network;
 use serde::{Deserialize, Serialize};
 
 /// Facts of the machine that its config does not say.
@@ -30,6 +31,9 @@ pub struct HostFacts {
     /// The DNS servers that the machine asks itself, the first first; none where it knows none.
     #[serde(default)]
     pub nameservers: Vec<IpAddr>,
+    /// The network from the NoCloud seed that the machine had before its first config. Empty if it had none.
+    #[serde(skip)]
+    pub seed_network: Network,
     /// The machine's memory in kB, where it is known.
     #[serde(default)]
     pub memory: Option<u64>,
@@ -57,6 +61,7 @@ impl HostFacts {
             subnets: Vec::new(),
             control_planes: Vec::new(),
             nameservers: Vec::new(),
+            seed_network: Network::default(),
             memory: None,
             kernel_arguments: false,
             swap: false,

@@ -135,6 +135,7 @@ fn interface(section: InterfaceSection, at: &Path, report: &mut Report<'_>) -> O
         selector: selector?,
         made,
         dhcp: section.dhcp,
+        dhcp_ipv4: true,
         dhcp_ipv6: section.dhcp_options.ipv6,
         dhcp_metric: section.dhcp_options.route_metric,
         addresses,

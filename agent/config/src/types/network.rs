@@ -33,6 +33,22 @@ pub struct Network {
 }
 
 impl Network {
+    /// Adds the network of a NoCloud seed, unless these settings name an interface. DNS settings that are set here are kept.
+    #[must_use]
+    pub fn or_seed(&self, seed: &Self) -> Self {
+        let mut merged = self.clone();
+        if self.interfaces.is_empty() {
+            merged.interfaces.clone_from(&seed.interfaces);
+            if self.nameservers.is_empty() {
+                merged.nameservers.clone_from(&seed.nameservers);
+            }
+            if self.search_domains.is_empty() {
+                merged.search_domains.clone_from(&seed.search_domains);
+            }
+        }
+        merged
+    }
+
     /// The machine's addresses, where all of them are known beforehand.
     #[must_use]
     pub fn fixed_addresses(&self) -> Option<Vec<IpAddr>> {
@@ -52,6 +68,8 @@ pub struct Interface {
     pub made: Option<Made>,
     /// Whether addresses come from DHCP.
     pub dhcp: bool,
+    /// Whether DHCP is asked for IPv4. Only a seed's `network-config` can turn this off.
+    pub dhcp_ipv4: bool,
     /// Whether DHCP is asked for IPv6 too.
     pub dhcp_ipv6: bool,
     /// The metric of DHCP's routes.

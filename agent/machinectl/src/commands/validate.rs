@@ -32,6 +32,13 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
                 format!("{}: valid: the secrets of a cluster\n", path.display()),
                 json!({ "file": path, "valid": true, "kind": "ClusterSecrets" }),
             ),
+            Ok(Found::SeedNetwork(path)) => (
+                format!(
+                    "{}: valid: the network-config of a NoCloud seed\n",
+                    path.display()
+                ),
+                json!({ "file": path, "valid": true, "kind": "SeedNetworkConfig" }),
+            ),
             Err(refusal) => {
                 let value = wrong(&refusal);
                 refused.push(refusal);

@@ -9,6 +9,7 @@ use super::sync_time;
 use crate::boot;
 use crate::durable;
 use crate::ledger::{Acceptance, Ledger};
+use crate::sources::seed_network;
 
 /// Where the partition is mounted meanwhile.
 const PLACE: &str = "/run/machined/state";
@@ -57,6 +58,11 @@ pub fn give(var: &Path, accepted: Acceptance) -> anyhow::Result<()> {
     let folder = var.join("lib/machined");
     durable::make_directories(&var.join("lib")).context("make the state's folders")?;
     durable::make_directory(&folder, 0o700).context("make the state's folders")?;
+    // The installed machine has a config, so it does not read the seed again.
+    if let Ok(network) = std::fs::read(seed_network::STORED) {
+        durable::replace(&folder.join("seed-network-config"), &network, 0o600)
+            .context("keep the seed's network-config")?;
+    }
     let ledger = Ledger::open(&folder.join("ledger"), boot::clock())?;
     ledger.accept(accepted)?;
     // Who has asked for it is written down already, where nothing lasts.

@@ -1,4 +1,4 @@
-//! A NoCloud seed: the small disk that hypervisors give a machine, with its `user-data`.
+//! A NoCloud seed: the small disk that hypervisors give a machine, with its `user-data` and `network-config`.
 
 use std::fs::File;
 use std::io::Read;
@@ -9,7 +9,6 @@ use anyhow::{Context, ensure};
 use machine_pki::Secret;
 use rustix::fs::OFlags;
 
-use crate::boot;
 use crate::systemd::Systemd;
 
 /// udev's link to a disk that is called cidata (image/tree/usr/lib/udev/rules.d).
@@ -21,27 +20,44 @@ const MOUNT: &str = "run-machined\\x2dseed.mount";
 const USER_DATA: &str = "/run/machined-seed/user-data";
 const NETWORK_CONFIG: &str = "/run/machined-seed/network-config";
 
-/// Its document, if there is such a disk.
-pub async fn read(device: &Path) -> anyhow::Result<Option<Secret>> {
+/// The files of a seed. Each can be used even if the other cannot.
+pub struct Seed {
+    pub user_data: anyhow::Result<Secret>,
+    pub network_config: Option<anyhow::Result<String>>,
+}
+
+/// Reads the seed, if there is such a disk.
+pub async fn read(device: &Path) -> anyhow::Result<Option<Seed>> {
     if !device.exists() {
         return Ok(None);
     }
     let systemd = Systemd::default();
     systemd.start(MOUNT).await?;
-    let read = tokio::task::spawn_blocking(|| text(Path::new(USER_DATA))).await;
-    if Path::new(NETWORK_CONFIG).exists() {
-        boot::console(
-            "machined: the seed's network-config is not read: set addresses in machine.network.interfaces, or use DHCP",
-        );
-    }
-    let unmounted = systemd.stop(MOUNT).await;
-    let text = read?.context("read user-data of the NoCloud seed")?;
-    unmounted?;
+    let seed = tokio::task::spawn_blocking(|| Seed {
+        user_data: user_data(),
+        network_config: network_config(),
+    });
+    let seed = seed.await;
+    systemd.stop(MOUNT).await?;
+    Ok(Some(seed?))
+}
+
+fn user_data() -> anyhow::Result<Secret> {
+    let text = text(Path::new(USER_DATA)).context("read user-data of the NoCloud seed")?;
     ensure!(
         !is_cloud_init(text.expose()),
         "user-data of the NoCloud seed is cloud-init's; write a MachineConfig there"
     );
-    Ok(Some(text))
+    Ok(text)
+}
+
+/// Some tools write an empty file if no network was set.
+fn network_config() -> Option<anyhow::Result<String>> {
+    let path = Path::new(NETWORK_CONFIG);
+    let text = path
+        .exists()
+        .then(|| text(path).map(|text| text.expose().to_owned()));
+    text.filter(|text| !text.as_ref().is_ok_and(|text| text.trim().is_empty()))
 }
 
 /// A file of a disk that anybody may have made.

@@ -32,7 +32,8 @@ pub(super) fn host_units(
     config: &MachineConfig,
     facts: &HostFacts,
 ) -> (Vec<Unit>, Vec<RenderedFile>) {
-    let mut files = render::host(config, facts.memory);
+    let network = config.network().or_seed(&facts.seed_network);
+    let mut files = render::host_with_network(config, &network, facts.memory);
     files.extend(render::kernel_arguments(config, facts.kernel_arguments));
     let mut unit = |(name, place): (&'static str, &'static str)| {
         let (of_it, others) = files.drain(..).partition(|f| f.path.starts_with(place));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use machine_config::{MachineConfig, ProxyMode};
+use machine_config::{MachineConfig, Network, ProxyMode};
 
 use super::{hardware, network, syslog, volumes};
 use crate::files::RenderedFile;
@@ -43,6 +43,15 @@ const IPVS: [&str; 5] = ["ip_vs", "ip_vs_rr", "ip_vs_wrr", "ip_vs_sh", "nf_connt
 /// Name, network, time, DNS and kernel settings of the machine, which has so much memory in kB.
 #[must_use]
 pub fn host(config: &MachineConfig, memory: Option<u64>) -> Vec<RenderedFile> {
+    host_with_network(config, config.network(), memory)
+}
+
+/// Like [`host`], with `network` in place of the config's interfaces, DNS and time servers.
+pub(crate) fn host_with_network(
+    config: &MachineConfig,
+    network: &Network,
+    memory: Option<u64>,
+) -> Vec<RenderedFile> {
     let mut files = vec![
         RenderedFile::public("/etc/hostname", format!("{}\n", config.hostname())),
         // Static binaries resolve names without nss-myhostname.
@@ -58,7 +67,7 @@ pub fn host(config: &MachineConfig, memory: Option<u64>) -> Vec<RenderedFile> {
     if !options.is_empty() {
         files.push(RenderedFile::public(MODULE_PARAMETERS, options));
     }
-    files.extend(network::network(config));
+    files.extend(network::network(network));
     files.extend(hardware::hardware(config));
     files.extend(volumes::volumes(config));
     files.extend(syslog::syslog(config));

@@ -56,6 +56,7 @@ pub use haproxy::{LOAD_BALANCER_PORT, api_url, haproxy};
 pub(crate) use hardware::{ISCSI, UDEV_RULES};
 pub use hardware::{KERNEL_ARGUMENTS, SWAP, WATCHDOG, kernel_arguments};
 pub use host::host;
+pub(crate) use host::host_with_network;
 pub(crate) use host::{MODULE_PARAMETERS, module_names, sysctl_names};
 pub use images::{EMBEDDED_BINARIES, EMBEDDED_ETCD, etcd_path, etcd_version, older_etcd};
 pub use keepalived::{READYZ, UNREADY_FILE, keepalived};
@@ -69,6 +70,7 @@ pub use leaves::{
 pub use marks::{
     ASKS_ROLE, DNS_NOT_READY, FROM_CONFIG, FromConfig, NO_ROLE, NodeChange, NodeMarks, node_marks,
 };
+pub use network::network;
 pub(crate) use objects::rfc3339;
 pub use objects::{
     Applied, BootstrapToken, Earlier, Fate, IF_CHANGED, KEEP, Kept, LeftOut, ManifestError,

@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use machine_config::{Interface, InterfaceSelector, MachineConfig, Network};
+use machine_config::{Interface, InterfaceSelector, Network};
 
 use super::{join, links};
 use crate::files::RenderedFile;
 
 /// One file an interface, and the machine's DNS and time servers where the config names any.
-pub(super) fn network(config: &MachineConfig) -> Vec<RenderedFile> {
-    let network = config.network();
+#[must_use]
+pub fn network(network: &Network) -> Vec<RenderedFile> {
     let mut files = links::files(network);
     for (place, interface) in network.interfaces.iter().enumerate() {
         // networkd takes the first file that matches, by name: ten is after two. What the machine makes comes first, for
@@ -69,6 +69,8 @@ fn interface_file(interface: &Interface, network: &Network) -> String {
     section(&mut text, "Network");
     let asks = if interface.dhcp && !asks_ipv6 {
         "ipv4"
+    } else if asks_ipv6 && !interface.dhcp_ipv4 {
+        "ipv6"
     } else {
         yes_no(interface.dhcp)
     };
@@ -177,12 +179,22 @@ mod tests {
         include_str!("../../../../image/tree/usr/lib/systemd/network/89-default.network");
 
     #[test]
+    fn a_seed_with_static_ipv4_and_automatic_ipv6_asks_for_no_ipv4_lease() {
+        let seed = "version: 1\nconfig: [{type: physical, name: eth0, subnets: [{type: static, address: 192.0.2.11/24}, {type: ipv6_slaac}]}]";
+        let files = super::network(&machine_config::read_seed_network(seed.as_bytes()).unwrap());
+        let lines: Vec<_> = files[0].content.expose().lines().collect();
+        for line in ["DHCP=ipv6", "IPv6AcceptRA=yes", "Address=192.0.2.11/24"] {
+            assert!(lines.contains(&line), "{line} is not in {lines:?}");
+        }
+    }
+
+    #[test]
     fn a_machine_asks_dhcp_with_a_config_as_it_does_without() {
         let text = "apiVersion: machined/v1\nkind: MachineConfig\n\
             machine: {role: worker, hostname: w1, network: {interfaces: [{name: eth0, dhcp: true}]}}\n\
             cluster: {name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}\n";
         let config = machine_config::read(text.as_bytes()).unwrap().config;
-        let files = super::network(&config);
+        let files = super::network(config.network());
         let below_match = |text: &str| {
             let lines = text.lines().skip_while(|line| *line != "[Network]");
             let lines = lines.filter(|line| !line.starts_with('#'));

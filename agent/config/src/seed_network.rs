@@ -1,0 +1,266 @@
+//! Reads the `network-config` of a NoCloud seed: version 1 of cloud-init's format, as Proxmox writes it.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+
+use crate::problem::{Problem, Problems};
+use crate::types::{Interface, InterfaceSelector, Network, Route, check_subdomain};
+use crate::yaml::{self, Body, Node};
+
+const USE_CONFIG: &str = "set the network in machine.network of the MachineConfig instead";
+
+/// Whether the text looks like cloud-init's network config of version 1.
+#[must_use]
+pub fn is_seed_network(bytes: &[u8]) -> bool {
+    parse(bytes).is_ok_and(|root| version(&root) == Some("1") && root.get("config").is_some())
+}
+
+/// Reads physical NICs with static or DHCP addresses, their routes, and DNS servers.
+///
+/// # Errors
+/// Names the first value that is invalid or not supported. A network is never applied in part.
+pub fn read_seed_network(bytes: &[u8]) -> Result<Network, Problems> {
+    network(&parse(bytes)?).map_err(|problem| Problems::new(vec![problem], 0))
+}
+
+fn parse(bytes: &[u8]) -> Result<Node, Problems> {
+    let mut problems = Vec::new();
+    let documents = yaml::parse_resolved(crate::read::text(bytes)?, &mut problems);
+    if !problems.is_empty() {
+        return Err(Problems::new(problems, 0));
+    }
+    let root = documents
+        .first()
+        .ok_or_else(|| Problems::whole_input("is empty", USE_CONFIG))?;
+    Ok(root.get("network").unwrap_or(root).clone())
+}
+
+fn version(root: &Node) -> Option<&str> {
+    root.get("version")?.text()
+}
+
+fn network(root: &Node) -> Result<Network, Problem> {
+    if version(root) != Some("1") {
+        let at = root.get("version").unwrap_or(root);
+        return Err(problem(
+            at,
+            "only version 1 of network-config is supported",
+            USE_CONFIG,
+        ));
+    }
+    let mut network = Network::default();
+    for entry in list(Some(required(root, "config")?)) {
+        let kind = required(entry, "type")?;
+        match kind.text() {
+            Some("physical") => physical(entry, &mut network)?,
+            Some("nameserver") => dns(entry.get("address"), entry.get("search"), &mut network)?,
+            _ => {
+                return Err(problem(
+                    kind,
+                    "only the types physical and nameserver are supported",
+                    USE_CONFIG,
+                ));
+            }
+        }
+    }
+    Ok(network)
+}
+
+fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
+    let mut interface = Interface {
+        selector: selector(entry)?,
+        made: None,
+        dhcp: false,
+        dhcp_ipv4: true,
+        dhcp_ipv6: true,
+        dhcp_metric: None,
+        addresses: Vec::new(),
+        routes: Vec::new(),
+        rules: Vec::new(),
+        mtu: optional(entry, "mtu").map(mtu).transpose()?,
+    };
+    let (mut ipv4, mut ipv6) = (false, false);
+    for subnet in list(entry.get("subnets")) {
+        let kind = required(subnet, "type")?;
+        match kind.text().unwrap_or_default() {
+            "static" | "static6" => interface.addresses.push(range(subnet, "address")?),
+            "dhcp" | "dhcp4" => ipv4 = true,
+            "dhcp6" | "ipv6_slaac" | "ipv6_dhcpv6-stateful" | "ipv6_dhcpv6-stateless" => {
+                ipv6 = true
+            }
+            "manual" => {}
+            _ => {
+                return Err(problem(
+                    kind,
+                    "unknown subnet type",
+                    "use static, static6, dhcp4, dhcp6 or ipv6_slaac",
+                ));
+            }
+        }
+        routes(subnet, &mut interface)?;
+        dns(
+            subnet.get("dns_nameservers"),
+            subnet.get("dns_search"),
+            network,
+        )?;
+    }
+    // Without DHCP the two families keep the defaults of a machine config.
+    if ipv4 || ipv6 {
+        (interface.dhcp, interface.dhcp_ipv4, interface.dhcp_ipv6) = (true, ipv4, ipv6);
+    }
+    network.interfaces.push(interface);
+    Ok(())
+}
+
+/// The MAC address is preferred, because cloud-init renames a NIC to `name`, and the agent does not.
+fn selector(entry: &Node) -> Result<InterfaceSelector, Problem> {
+    if let Some(node) = optional(entry, "mac_address") {
+        let mac = node.text().unwrap_or_default().to_ascii_lowercase();
+        let is_byte =
+            |part: &str| part.len() == 2 && part.bytes().all(|digit| digit.is_ascii_hexdigit());
+        if mac.len() != 17 || !mac.split(':').all(is_byte) {
+            return Err(problem(
+                node,
+                "invalid MAC address",
+                "write it like 52:54:00:12:34:56",
+            ));
+        }
+        return Ok(InterfaceSelector::HardwareAddress(mac));
+    }
+    let node = required(entry, "name")?;
+    let name = node.text().unwrap_or_default();
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if !(1..=15).contains(&name.len()) || !name.bytes().all(allowed) {
+        return Err(problem(
+            node,
+            "invalid interface name",
+            "select the NIC with mac_address",
+        ));
+    }
+    Ok(InterfaceSelector::Name(name.to_owned()))
+}
+
+fn mtu(node: &Node) -> Result<u32, Problem> {
+    let mtu = node.text().and_then(|text| text.parse().ok());
+    mtu.filter(|mtu| (576..=65535).contains(mtu))
+        .ok_or_else(|| problem(node, "invalid MTU", "use 576 to 65535"))
+}
+
+fn routes(subnet: &Node, interface: &mut Interface) -> Result<(), Problem> {
+    let mut add = |to: Option<IpNet>, entry: &Node| -> Result<(), Problem> {
+        let via = optional(entry, "gateway").map(address).transpose()?;
+        let default = via.map(|via| match via {
+            IpAddr::V4(_) => IpNet::new_assert(Ipv4Addr::UNSPECIFIED.into(), 0),
+            IpAddr::V6(_) => IpNet::new_assert(Ipv6Addr::UNSPECIFIED.into(), 0),
+        });
+        let Some(to) = to.or(default) else {
+            return Ok(());
+        };
+        let in_own_subnet = |via: IpAddr| interface.addresses.iter().any(|own| own.contains(&via));
+        interface.routes.push(Route {
+            to: to.trunc(),
+            via,
+            metric: entry
+                .get("metric")
+                .and_then(Node::text)
+                .and_then(|text| text.parse().ok()),
+            on_link: via.is_some_and(|via| !in_own_subnet(via)),
+            table: None,
+        });
+        Ok(())
+    };
+    add(None, subnet)?;
+    for route in list(subnet.get("routes")) {
+        let key = if route.get("destination").is_some() {
+            "destination"
+        } else {
+            "network"
+        };
+        add(Some(range(route, key)?), route)?;
+    }
+    Ok(())
+}
+
+fn dns(
+    servers: Option<&Node>,
+    domains: Option<&Node>,
+    network: &mut Network,
+) -> Result<(), Problem> {
+    for server in list(servers) {
+        let server = address(server)?;
+        if !network.nameservers.contains(&server) {
+            network.nameservers.push(server);
+        }
+    }
+    for node in list(domains) {
+        let domain = node
+            .text()
+            .unwrap_or_default()
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        // A host without a search domain has "." in its resolv.conf, and Proxmox copies that.
+        if domain.is_empty() || network.search_domains.contains(&domain) {
+            continue;
+        }
+        check_subdomain(&domain)
+            .map_err(|_| problem(node, "invalid search domain", "write it like example.com"))?;
+        network.search_domains.push(domain);
+    }
+    Ok(())
+}
+
+/// Reads `key` in CIDR form, or as an address with a `netmask` or `prefix` beside it.
+fn range(entry: &Node, key: &str) -> Result<IpNet, Problem> {
+    let node = required(entry, key)?;
+    if let Some(range) = node.text().and_then(|text| text.parse().ok()) {
+        return Ok(range);
+    }
+    let ip = address(node)?;
+    let mask = optional(entry, "prefix").map_or_else(|| required(entry, "netmask"), Ok)?;
+    let text = mask.text().unwrap_or_default();
+    let length = text.parse::<u8>().ok();
+    let length = length.or_else(|| ipnet::ip_mask_to_prefix(text.parse().ok()?).ok());
+    length
+        .and_then(|length| IpNet::new(ip, length).ok())
+        .ok_or_else(|| problem(mask, "invalid netmask", "write it like 255.255.255.0 or 24"))
+}
+
+fn address(node: &Node) -> Result<IpAddr, Problem> {
+    let address = node.text().and_then(|text| text.parse().ok());
+    address.ok_or_else(|| problem(node, "invalid IP address", "write it like 192.0.2.11"))
+}
+
+/// cloud-init accepts a single value in place of a list.
+fn list(node: Option<&Node>) -> &[Node] {
+    match node {
+        Some(Node {
+            body: Body::List(entries),
+            ..
+        }) => entries,
+        Some(node) if !node.is_nothing() => std::slice::from_ref(node),
+        _ => &[],
+    }
+}
+
+fn optional<'a>(entry: &'a Node, key: &str) -> Option<&'a Node> {
+    entry.get(key).filter(|node| !node.is_nothing())
+}
+
+fn required<'a>(entry: &'a Node, key: &str) -> Result<&'a Node, Problem> {
+    optional(entry, key)
+        .ok_or_else(|| problem(entry, &format!("{key} is missing"), "add it to this entry"))
+}
+
+fn problem(at: &Node, message: &str, hint: &str) -> Problem {
+    Problem {
+        line: at.place.line,
+        column: at.place.column,
+        path: String::new(),
+        message: message.to_owned(),
+        hint: Some(hint.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,118 @@
+use super::*;
+
+const PROXMOX: &str = "version: 1
+config:
+    - type: physical
+      name: eth0
+      mac_address: 'BC:24:11:00:00:01'
+      subnets:
+      - type: static
+        address: '192.0.2.11'
+        netmask: '255.255.255.0'
+        gateway: '192.0.2.1'
+    - type: nameserver
+      address:
+      - '192.0.2.1'
+      search:
+      - 'example'
+";
+
+/// The network of a machine config with this `machine.network`.
+fn of_config(section: &str) -> Network {
+    let text = format!(
+        "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1, network: {section}}}\n\
+         cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}}\n"
+    );
+    crate::read(text.as_bytes())
+        .unwrap()
+        .config
+        .network()
+        .clone()
+}
+
+#[test]
+fn a_proxmox_seed_means_the_same_as_the_matching_machine_config() {
+    let expected = of_config(
+        "{interfaces: [{hardwareAddress: 'bc:24:11:00:00:01', addresses: [192.0.2.11/24], routes: [{to: default, via: 192.0.2.1}]}], \
+         nameservers: [192.0.2.1], searchDomains: [example]}",
+    );
+    let wrapped = format!("network:\n  {}", PROXMOX.replace('\n', "\n  "));
+    let with_bom = format!("\u{feff}{}", PROXMOX.replace('\n', "\r\n"));
+    for text in [
+        PROXMOX,
+        &wrapped,
+        &with_bom,
+        &PROXMOX.replace("'255.255.255.0'", "24"),
+    ] {
+        assert!(is_seed_network(text.as_bytes()), "{text}");
+        assert_eq!(
+            read_seed_network(text.as_bytes()).unwrap(),
+            expected,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn dhcp_ipv6_routes_and_a_gateway_outside_the_subnet_are_read() {
+    let seed = "version: 1
+config:
+- {type: physical, name: ens18, mtu: 9000, subnets: [{type: dhcp4}, {type: ipv6_slaac}]}
+- type: physical
+  name: ens19
+  subnets:
+  - {type: static, address: 198.51.100.7/32, gateway: 198.51.100.1, dns_nameservers: 198.51.100.53, dns_search: ['.']}
+  - type: static6
+    address: '2001:db8::7/64'
+    routes: [{network: '2001:db8:1::', prefix: 48, gateway: '2001:db8::1', metric: 5}]
+";
+    let expected = of_config(
+        "{interfaces: [{name: ens18, dhcp: true, mtu: 9000}, {name: ens19, addresses: [198.51.100.7/32, '2001:db8::7/64'], \
+         routes: [{to: default, via: 198.51.100.1, onLink: true}, {to: '2001:db8:1::/48', via: '2001:db8::1', metric: 5}]}], \
+         nameservers: [198.51.100.53]}",
+    );
+    assert_eq!(read_seed_network(seed.as_bytes()).unwrap(), expected);
+}
+
+#[test]
+fn an_invalid_or_unsupported_value_is_refused_with_its_place() {
+    for (old, new, expected) in [
+        ("version: 1", "version: 2", "1:10 only version 1"),
+        (
+            "physical",
+            "bond",
+            "3:13 only the types physical and nameserver",
+        ),
+        ("BC:24", "BC-24", "5:20 invalid MAC address"),
+        ("type: static", "type: statik", "7:15 unknown subnet type"),
+        ("'192.0.2.11'", "192.0.2.311", "8:18 invalid IP address"),
+        ("255.255.255.0", "255.0.255.0", "9:18 invalid netmask"),
+        ("netmask", "mask", "netmask is missing"),
+        // A line break would add a setting to systemd-resolved's file.
+        (
+            "'example'",
+            "\"a\\nDNS=192.0.2.66\"",
+            "15:9 invalid search domain",
+        ),
+    ] {
+        let text = PROXMOX.replacen(old, new, 1);
+        let refused = read_seed_network(text.as_bytes()).unwrap_err().to_string();
+        assert!(refused.contains(expected), "{refused}");
+    }
+    assert!(read_seed_network(b"").is_err());
+}
+
+#[test]
+fn the_machine_config_takes_precedence_over_the_seed() {
+    let seed = read_seed_network(PROXMOX.as_bytes()).unwrap();
+    assert_eq!(of_config("{}").or_seed(&seed), seed);
+    let own_dns = of_config("{nameservers: [192.0.2.53], timeServers: [192.0.2.9]}");
+    let merged = own_dns.or_seed(&seed);
+    assert_eq!(merged.interfaces, seed.interfaces);
+    assert_eq!(
+        (&merged.nameservers, &merged.time_servers),
+        (&own_dns.nameservers, &own_dns.time_servers)
+    );
+    let own_interface = of_config("{interfaces: [{name: eth0, dhcp: true}]}");
+    assert_eq!(own_interface.or_seed(&seed), own_interface);
+}
