@@ -4,6 +4,7 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use machine_pki::Secret;
 use machine_plan::digest::digest;
 use machine_plan::files::RenderedFile;
 use machine_plan::observed::{FileSeen, Probe};
@@ -55,6 +56,14 @@ pub fn belongs_to_addon(path: &str) -> bool {
         read.is_ok() && start == HOSTS_MARKER.as_bytes()
     };
     path.ends_with("/hosts.toml") && !has_marker()
+}
+
+/// Reads at most 1 MiB of a file that add-ons edit too.
+pub fn shared_text(path: &str) -> Option<Secret> {
+    let mut text = String::new();
+    let file = std::fs::File::open(path).ok()?;
+    file.take(1 << 20).read_to_string(&mut text).ok()?;
+    Some(Secret::new(text))
 }
 
 /// Whether etcd has begun here: whether it has a log.

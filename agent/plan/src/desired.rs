@@ -194,6 +194,13 @@ impl Desired {
         let (host, mut names) = host::host_units(config, facts);
         names.extend(render::dns_forward(config, facts));
         names.extend(render::trusted(config));
+        let runtime = node.then(|| {
+            let files = render::containerd(config, facts, Some(secrets)).into_iter();
+            let (hosts, files): (Vec<_>, Vec<_>) =
+                files.partition(|file| file.path.starts_with(render::REGISTRIES));
+            names.extend(hosts);
+            Unit::new("containerd.service", "/etc/containerd/", files)
+        });
         let mut authorities = render::authorities(config, secrets);
         authorities.extend(encryption);
         authorities.extend(render::program_files(config));
@@ -211,10 +218,7 @@ impl Desired {
                 vec![render::firewall(config, facts)],
             ),
             names,
-            runtime: node.then(|| {
-                let files = render::containerd(config, facts, Some(secrets));
-                Unit::new("containerd.service", "/etc/containerd/", files)
-            }),
+            runtime,
             load_balancer: render::haproxy(config, facts, joins)
                 .map(|files| Unit::new(LOAD_BALANCER, "/etc/haproxy/", files)),
             virtual_ip: render::keepalived(config, facts)

@@ -176,6 +176,10 @@ pub(crate) struct ContainerdSection {
     /// image, which needs no registry.
     #[serde(default)]
     pub(crate) sandbox_image: String,
+    /// Confines every unprivileged container with containerd's default AppArmor profile, and lets pods set `appArmorProfile`. A change
+    /// applies to containers that start afterwards.
+    #[serde(default)]
+    pub(crate) app_armor: bool,
     /// Fields of containerd's `config.toml` (version 4), merged over the rendered ones; lists are replaced whole. Those the agent
     /// itself depends on are refused. A further runtime is `plugins."io.containerd.cri.v1.runtime".containerd.runtimes.NAME`, for a
     /// `RuntimeClass` with the handler `NAME`.

@@ -51,6 +51,7 @@ pub(super) fn judge(section: ContainerdSection, at: &Path, report: &mut Report<'
         registry_mirrors,
         registries,
         sandbox_image,
+        app_armor: section.app_armor,
         extra_config: section.extra_config,
     }
 }

@@ -14,6 +14,8 @@ pub struct Containerd {
     pub registries: BTreeMap<String, Registry>,
     /// The image every pod's sandbox runs; [`EMBEDDED_IMAGE`] unless a document names another.
     pub sandbox_image: String,
+    /// Whether containerd confines containers with AppArmor.
+    pub app_armor: bool,
     /// Fields over the rendered configuration.
     pub extra_config: Map<String, Value>,
 }
@@ -24,6 +26,7 @@ impl Default for Containerd {
             registry_mirrors: BTreeMap::new(),
             registries: BTreeMap::new(),
             sandbox_image: EMBEDDED_IMAGE.to_owned(),
+            app_armor: false,
             extra_config: Map::new(),
         }
     }

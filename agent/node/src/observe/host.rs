@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use machine_plan::desired::OURS;
+use machine_plan::desired::{CNI_FILE, OURS};
 use machine_plan::observed::{HostSeen, Probe, Route, UnitSeen};
 
 use super::Look;
@@ -56,6 +56,7 @@ impl Answers {
             addresses: look.facts.addresses.clone(),
             holds_virtual_ip,
             files: paths.into_iter().map(file).collect(),
+            pod_network: files::shared_text(CNI_FILE),
             leaves: certs::look(&look.desired.leaves, bundle, &look.node.leaves),
             units: self.units,
             routes: self.routes,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use machine_pki::CertificateFacts;
+use machine_pki::{CertificateFacts, Secret};
 use serde::{Serialize, Serializer};
 
 use super::Probe;
@@ -28,6 +28,9 @@ pub struct HostSeen {
     pub holds_virtual_ip: bool,
     /// By path.
     pub files: BTreeMap<String, Probe<FileSeen>>,
+    /// The content of the built-in pod network's file, to which add-ons may have appended plugins.
+    #[serde(skip)]
+    pub pod_network: Option<Secret>,
     /// By leaf name.
     pub leaves: BTreeMap<String, Probe<LeafSeen>>,
     /// By full unit name.

@@ -2,13 +2,14 @@
 
 use ipnet::IpNet;
 use machine_config::MachineConfig;
+use machine_pki::Secret;
 use serde_json::{Value, json};
 
 use crate::files::RenderedFile;
 
 /// Where the CNI plugins are.
 pub(super) const CNI_BINARIES: &str = "/usr/lib/cni";
-/// Where other networks than the built-in one put theirs, beside links to these.
+/// Where add-ons install their CNI plugins. The image's plugins are here too.
 pub(super) const CNI_BINARIES_OF_OTHERS: &str = "/opt/cni/bin";
 /// Where containerd looks for networks.
 pub(super) const CNI_CONFIG: &str = "/etc/cni/net.d";
@@ -64,6 +65,34 @@ pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> Ren
         network["plugins"][0]["mtu"] = mtu.into();
     }
     RenderedFile::private(format!("{CNI_CONFIG}/10-bridge.conflist"), pretty(&network))
+}
+
+/// The built-in network's file with the plugins that add-ons such as Istio have appended to it.
+pub(crate) struct ChainedNetwork {
+    pub file: RenderedFile,
+    /// Whether the file on the machine already has this content, in any formatting.
+    pub up_to_date: bool,
+}
+
+/// Adds the other plugins in `current`, the file on the machine, to `own`. Returns `None` if `current` has no other plugins.
+pub(crate) fn with_chained_plugins(own: &RenderedFile, current: &Secret) -> Option<ChainedNetwork> {
+    let current: Value = serde_json::from_str(current.expose()).ok()?;
+    let mut network: Value = serde_json::from_str(own.content.expose()).ok()?;
+    let plugins = network.get_mut("plugins")?.as_array_mut()?;
+    let is_chained = |plugin: &&Value| {
+        plugin["type"].is_string() && plugins.iter().all(|own| own["type"] != plugin["type"])
+    };
+    let chained = current["plugins"].as_array()?.iter().filter(is_chained);
+    let chained: Vec<Value> = chained.cloned().collect();
+    if chained.is_empty() {
+        return None;
+    }
+    plugins.extend(chained);
+    Some(ChainedNetwork {
+        // A plugin's settings may contain a token.
+        file: RenderedFile::secret(&own.path, Secret::new(pretty(&network))),
+        up_to_date: network == current,
+    })
 }
 
 /// CNI takes JSON only. `{:#}` is serde_json's indented form.

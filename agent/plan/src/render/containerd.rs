@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use machine_config::{ClusterSecrets, MachineConfig, Mirror};
+use machine_config::{ClusterSecrets, Containerd, MachineConfig, Mirror};
 use serde_json::{Map, Value};
 use toml::Table;
 
@@ -12,7 +12,8 @@ use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
 const CONFIG: &str = "/etc/containerd/config.toml";
-const REGISTRIES: &str = "/etc/containerd/certs.d";
+/// The folder of the `hosts.toml` files. containerd reads them at each pull, so a change needs no restart.
+pub(crate) const REGISTRIES: &str = "/etc/containerd/certs.d";
 
 /// The first line of each `hosts.toml` that the agent writes. Add-ons such as Spegel write such files too, and those are never removed.
 pub const HOSTS_MARKER: &str = "# Written by machined. Changes are overwritten.\n";
@@ -27,10 +28,7 @@ pub fn containerd(
     let wish = config.containerd();
     let mut files = vec![RenderedFile::public(
         CONFIG,
-        with(
-            &wish.extra_config,
-            main_config(&wish.sandbox_image, binaries(config)),
-        ),
+        with(&wish.extra_config, main_config(wish, binaries(config))),
     )];
     files.extend(egress::environment(config, facts, secrets));
     let known = secrets.map(|secrets| &secrets.registries);
@@ -62,18 +60,21 @@ pub fn containerd(
     files
 }
 
-/// Where the CNI plugins are: of the built-in network, or where others install theirs.
-fn binaries(config: &MachineConfig) -> &'static str {
-    match config.network_addon().is_built_in() {
-        true => CNI_BINARIES,
-        false => CNI_BINARIES_OF_OTHERS,
+/// The folders that containerd searches for CNI plugins, in order. An add-on cannot replace a plugin of the built-in network.
+fn binaries(config: &MachineConfig) -> [&'static str; 2] {
+    if config.network_addon().is_built_in() {
+        [CNI_BINARIES, CNI_BINARIES_OF_OTHERS]
+    } else {
+        [CNI_BINARIES_OF_OTHERS, CNI_BINARIES]
     }
 }
 
 /// `opt` is off because it makes a directory in `/`, which is read-only. containerd must be among
 /// the last things the kernel kills for memory: every container's shim hangs on it.
-fn main_config(sandbox_image: &str, binaries: &str) -> String {
-    let sandbox_image = quote(sandbox_image);
+fn main_config(settings: &Containerd, binaries: [&str; 2]) -> String {
+    let sandbox_image = quote(&settings.sandbox_image);
+    let binaries = binaries.map(quote).join(", ");
+    let disable_apparmor = !settings.app_armor;
     format!(
         r#"version = 4
 root = "/var/lib/containerd"
@@ -90,8 +91,11 @@ sandbox = {sandbox_image}
 [plugins."io.containerd.cri.v1.images".registry]
 config_path = "{REGISTRIES}"
 
+[plugins."io.containerd.cri.v1.runtime"]
+disable_apparmor = {disable_apparmor}
+
 [plugins."io.containerd.cri.v1.runtime".cni]
-bin_dirs = ["{binaries}"]
+bin_dirs = [{binaries}]
 conf_dir = "{CNI_CONFIG}"
 
 [plugins."io.containerd.cri.v1.runtime".containerd]
@@ -185,9 +189,29 @@ fn quote(text: &str) -> String {
 mod tests {
     use super::*;
 
+    const FOLDERS: [&str; 2] = [CNI_BINARIES, CNI_BINARIES_OF_OTHERS];
+
+    #[test]
+    fn apparmor_is_off_unless_the_config_turns_it_on() {
+        for (setting, disabled) in [("", true), (", containerd: {appArmor: true}", false)] {
+            let text = format!(
+                "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1{setting}}}\n\
+                 cluster: {{name: demo, id: 0123456789abcdef, controlPlaneEndpoint: 192.0.2.10, kubernetesVersion: v1.37.0}}\n"
+            );
+            let config = machine_config::read(text.as_bytes()).unwrap().config;
+            let parsed: Table = main_config(config.containerd(), FOLDERS).parse().unwrap();
+            let runtime = &parsed["plugins"]["io.containerd.cri.v1.runtime"];
+            assert_eq!(runtime["disable_apparmor"].as_bool(), Some(disabled));
+        }
+    }
+
     #[test]
     fn is_toml_with_the_sandbox_image_in_it() {
-        let parsed: toml::Table = main_config("odd\"name\\:1", CNI_BINARIES).parse().unwrap();
+        let settings = Containerd {
+            sandbox_image: "odd\"name\\:1".to_owned(),
+            ..Containerd::default()
+        };
+        let parsed: toml::Table = main_config(&settings, FOLDERS).parse().unwrap();
         let images = &parsed["plugins"]["io.containerd.cri.v1.images"];
         let sandbox = &images["pinned_images"]["sandbox"];
         assert_eq!(sandbox.as_str(), Some("odd\"name\\:1"));
@@ -198,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_documents_fields_are_merged_and_what_is_ours_stays() {
-        let text = main_config("pause:1", CNI_BINARIES);
+        let text = main_config(&Containerd::default(), FOLDERS);
         assert_eq!(with(&Map::new(), text.clone()), text);
         let runtime = "io.containerd.cri.v1.runtime";
         let extra = serde_json::json!({

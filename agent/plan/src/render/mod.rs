@@ -41,7 +41,9 @@ use std::fmt::Display;
 
 pub use authorities::{BOOTSTRAP_KUBECONFIG, authorities};
 pub use cni::cni;
+pub(crate) use cni::with_chained_plugins;
 pub use containerd::HOSTS_MARKER;
+pub(crate) use containerd::REGISTRIES;
 pub use containerd::containerd;
 pub use dns::dns_forward;
 pub use egress::proxy_for;

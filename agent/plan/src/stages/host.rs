@@ -14,7 +14,11 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         });
     }
     // An authority that is not trusted any more must not be for as long as the machine is up.
-    for path in [render::TRUSTED, render::MODULE_PARAMETERS] {
+    for path in [
+        render::TRUSTED,
+        render::MODULE_PARAMETERS,
+        render::REGISTRIES,
+    ] {
         actions.extend(removals(look, path));
     }
     actions.extend(writes(look.observed, &look.desired.names));

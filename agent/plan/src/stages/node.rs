@@ -7,8 +7,9 @@ use super::bootstrap_subnets;
 use super::look::{Look, writes};
 use crate::action::Action;
 use crate::desired::Desired;
-use crate::observed::{NodeSeen, Probe};
-use crate::render::{ASKS_ROLE, FROM_CONFIG, FromConfig, NO_ROLE, NodeChange};
+use crate::files::RenderedFile;
+use crate::observed::{NodeSeen, Observed, Probe};
+use crate::render::{self, ASKS_ROLE, FROM_CONFIG, FromConfig, NO_ROLE, NodeChange};
 use crate::verdict::Verdict;
 
 /// For how many seconds what is new has to stay up until it is in effect: kubelet hears of a manifest within 20, and
@@ -103,12 +104,22 @@ pub(super) fn network(look: &Look<'_>) -> Verdict {
     if !cidrs.is_empty() {
         // The file first: kubelet looks at the network once more when it sees its subnet, and
         // calls the node Ready then, or a period later.
-        let mut actions = writes(look.observed, &look.desired.cni(cidrs));
+        let mut actions = write_network(look.observed, &look.desired.bridge(cidrs));
         let assign = |(name, cidrs)| Action::AssignPodCidrs { name, cidrs };
         actions.extend(given.into_iter().map(assign));
         return Verdict::act(actions);
     }
     Verdict::wait("the controller manager has not given this node a pod subnet yet")
+}
+
+/// Writes the built-in network's file if it is out of date, and keeps the plugins that add-ons have appended.
+fn write_network(observed: &Observed, own: &RenderedFile) -> Vec<Action> {
+    let current = observed.host.pod_network.as_ref();
+    match current.and_then(|current| render::with_chained_plugins(own, current)) {
+        Some(chained) if chained.up_to_date => Vec::new(),
+        Some(chained) => vec![Action::WriteFile { file: chained.file }],
+        None => writes(observed, [own]),
+    }
 }
 
 /// The built-in network's file of an earlier document: containerd would go on using it, by its name before others.
@@ -118,10 +129,10 @@ fn left_network(look: &Look<'_>) -> Vec<Action> {
         return Vec::new();
     };
     let own = look.desired.bridge(&node.pod_cidrs);
-    match look.observed.has_file(&own.path, &own.digest(), own.mode) {
-        true => vec![Action::RemoveFile { path: own.path }],
-        false => Vec::new(),
+    if write_network(look.observed, &own).is_empty() {
+        return vec![Action::RemoveFile { path: own.path }];
     }
+    Vec::new()
 }
 
 pub(super) fn ready(look: &Look<'_>) -> Verdict {

@@ -64,6 +64,10 @@ pub(super) fn fresh(desired: &Desired) -> Observed {
 pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Action) {
     match action {
         Action::WriteFile { file } => {
+            if file.path == crate::desired::CNI_FILE {
+                let text = file.content.expose().to_owned();
+                observed.host.pod_network = Some(machine_pki::Secret::new(text));
+            }
             let seen = FileSeen {
                 digest: file.digest(),
                 mode: file.mode,
@@ -73,7 +77,12 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
                 .files
                 .insert(file.path.clone(), Probe::Seen(seen));
         }
-        Action::RemoveFile { path } => drop(observed.host.files.remove(path)),
+        Action::RemoveFile { path } => {
+            if path == crate::desired::CNI_FILE {
+                observed.host.pod_network = None;
+            }
+            observed.host.files.remove(path);
+        }
         Action::SetHostname { name } => observed.host.hostname.clone_from(name),
         Action::RemoveLink { .. } => {}
         Action::IssueLeaf { leaf, .. } => {

@@ -62,6 +62,7 @@ machine:
       "*":
         endpoints: [https://all.example/v2/proxy]
     sandboxImage: registry.example/pause:3.10
+    appArmor: true
   sysctls:
     net.core.somaxconn: 65535
     net.ipv4.conf.eth0/100.rp_filter: "0"

@@ -1,10 +1,12 @@
 use machine_config::WORKER_ROLE;
+use serde_json::{Value, json};
 
-use super::super::tests::{DOCUMENT, NOW, desired, desired_of, fresh, peer, settle};
+use super::super::tests::{DOCUMENT, NOW, desired, desired_of, execute, fresh, peer, settle};
 use super::super::{Stage, plan, verdict};
 use crate::action::Action;
 use crate::desired::{CNI_FILE, Desired};
 use crate::facts::HostFacts;
+use crate::files::RenderedFile;
 use crate::observed::{FileSeen, NodeSeen, Observed, PeerSeen, Probe};
 use crate::render::{ASKS_ROLE, FromConfig, NodeChange, node_marks};
 use crate::verdict::Verdict;
@@ -34,6 +36,72 @@ fn the_built_in_network_goes_with_its_config_and_another_of_that_name_stays() {
     assert_eq!(observed.host.files.get(CNI_FILE), Some(&others));
     let now = plan(&none, &observed, NOW);
     assert_eq!(now.verdict(Stage::Network), Some(&Verdict::Settled));
+}
+
+#[test]
+fn a_plugin_that_an_addon_appends_to_the_built_in_network_is_kept() {
+    let bridge = desired();
+    let mut observed = fresh(&bridge);
+    observed.orders.bootstrap_ordered = true;
+    assert!(settle(&bridge, &mut observed, 0).settled());
+    let content = |observed: &Observed| -> Value {
+        serde_json::from_str(observed.host.pod_network.as_ref().unwrap().expose()).unwrap()
+    };
+    let write = |observed: &mut Observed, text: String| {
+        let file = RenderedFile::public(CNI_FILE, text);
+        execute(&bridge, observed, &Action::WriteFile { file });
+    };
+    let own = content(&observed);
+    let mut chained = own.clone();
+    let istio = json!({"type": "istio-cni", "token": "example-token"});
+    chained["plugins"].as_array_mut().unwrap().push(istio);
+
+    // The add-on writes the file with its own formatting and mode.
+    write(&mut observed, chained.to_string());
+    assert!(plan(&bridge, &observed, NOW).settled());
+
+    // A change to the built-in plugins is undone, and the add-on's settings are never printed.
+    let mut changed = chained.clone();
+    changed["plugins"][0]["bridge"] = "other0".into();
+    write(&mut observed, changed.to_string());
+    let shown = json!([plan(&bridge, &observed, NOW), observed]).to_string();
+    assert!(!shown.contains("example-token"));
+    settle(&bridge, &mut observed, 0);
+    assert_eq!(content(&observed), chained);
+
+    for damaged in ["", "[]", r#"{"plugins": [1, null, {}]}"#] {
+        write(&mut observed, damaged.to_owned());
+        settle(&bridge, &mut observed, 0);
+        assert_eq!(content(&observed), own, "{damaged}");
+    }
+
+    // The file is removed with the built-in network, or containerd would keep using it.
+    write(&mut observed, chained.to_string());
+    let none = DOCUMENT.replacen("cluster:\n", "cluster:\n  networkAddon: {type: none}\n", 1);
+    settle(&desired_of(&none), &mut observed, 0);
+    assert!(!observed.host.files.contains_key(CNI_FILE));
+}
+
+#[test]
+fn a_registry_mirror_is_added_and_removed_without_restarting_containerd() {
+    const HOSTS: &str = "/etc/containerd/certs.d/registry.example/hosts.toml";
+    let mirror = "machine:\n  containerd: {registryMirrors: {registry.example: {endpoints: ['https://cache.example']}}}\n";
+    let (plain, mirrored) = (
+        desired(),
+        desired_of(&DOCUMENT.replacen("machine:\n", mirror, 1)),
+    );
+    assert_eq!(plain.runtime, mirrored.runtime);
+    let mut observed = fresh(&plain);
+    settle(&plain, &mut observed, 0);
+    for (desired, has_file) in [(&mirrored, true), (&plain, false)] {
+        let next = plan(desired, &observed, NOW);
+        assert!(!matches!(
+            next.verdict(Stage::Runtime),
+            Some(Verdict::Act { .. })
+        ));
+        settle(desired, &mut observed, 0);
+        assert_eq!(observed.host.files.contains_key(HOSTS), has_file);
+    }
 }
 
 #[test]
