@@ -11,6 +11,9 @@ mkdir -p "$work/root"/{dev,etc,proc,sys,tmp,usr,var} "$work/archive"
 chmod 755 "$work/root" "$work/root"/*
 chmod 1777 "$work/root/tmp"
 for dir in bin sbin lib lib64; do ln -s "usr/$dir" "$work/root/$dir"; done
+# kube-proxy's ipvs mode calls ipset, which looks up protocols by name.
+printf 'ip 0 IP\nicmp 1 ICMP\ntcp 6 TCP\nudp 17 UDP\nipv6-icmp 58 IPv6-ICMP\nsctp 132 SCTP\n' >"$work/root/etc/protocols"
+chmod 644 "$work/root/etc/protocols"
 gcc -Os -Wall -Wextra -Werror -static -nostdlib -ffreestanding -fno-stack-protector -fno-asynchronous-unwind-tables \
     -Wl,--build-id=none -s -o "$work/root/pause" "$here/pause.c"
 chmod 755 "$work/root/pause"
