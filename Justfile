@@ -98,6 +98,11 @@ deny:
     cargo deny --version >/dev/null 2>&1 || cargo install --quiet --locked cargo-deny </dev/null
     cargo deny --offline --all-features check bans licenses sources
 
+# Checks that machinectl compiles for macOS on Apple silicon. Nothing is linked or run.
+[group('more checks')]
+macos: setup
+    .ci/check-macos
+
 # Lists the packages of a built image for which Debian has a newer version. Fails if one is a security update.
 [group('more checks')]
 outdated image=(cache / "current-image"):
