@@ -201,9 +201,9 @@ e2e-namespaces-long filter="": (conformance-suite-for filter) (run-suite "namesp
 [private]
 e2e-booted filter="": test-images (run-suite "stories" filter)
 
-# faults, joining workers, volumes, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
+# faults, joining workers, volumes, add-ons, reset, reinstall, a rollout, 30 conformance tests | QEMU | several hours
 [private]
-e2e-booted-long filter="": (conformance-suite-for filter) media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
+e2e-booted-long filter="": (conformance-suite-for filter) (addons-for filter) media qemu (test-releases "0.0.1 0.0.2") && (run-suite "stories-long" filter)
     @.ci/tool docker-registry >/dev/null
     @.ci/setup storage
 
@@ -329,6 +329,11 @@ test-releases versions $FAULTY="": binaries
 [private]
 conformance-suite-for $FILTER:
     @if [ ! -e "qemu-tests/tests/$FILTER.rs" ] || [[ $FILTER == *conformance ]]; then image/components.sh kubernetes conformance >/dev/null; fi
+
+# Builds the real add-ons if FILTER may select the test that runs them.
+[private]
+addons-for $FILTER:
+    @if [ ! -e "qemu-tests/tests/$FILTER.rs" ] || [ "$FILTER" = long_addons ]; then image/peer/addons.sh; fi
 
 [private]
 prometheus:

@@ -24,6 +24,19 @@ add() {
     libraries_of "$1" "$from/$2"
 }
 
+# add_tables ROOT: iptables, conntrack and modprobe, which kube-proxy and Flannel run.
+add_tables() {
+    local program link
+    for program in usr/sbin/xtables-nft-multi usr/sbin/conntrack usr/bin/kmod; do add "$1" "$program"; done
+    for link in iptables iptables-save iptables-restore ip6tables ip6tables-save ip6tables-restore; do
+        ln -s xtables-nft-multi "$1/usr/sbin/$link"
+    done
+    ln -s ../bin/kmod "$1/usr/sbin/modprobe"
+    cp -r "$from/$libraries/xtables" "$1/$libraries/"
+    for program in "$from/$libraries"/xtables/*.so; do libraries_of "$1" "$program"; done
+    mkdir -p "$1/usr/lib/modules" "$1/run"
+}
+
 # skeleton ROOT: the folders and links of a system whose programs are all in /usr.
 skeleton() {
     local place

@@ -20,19 +20,6 @@ components=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy)
 # asked NAME: what kubeadm of that version asks for.
 asked() { "$kubernetes/kubeadm" config images list --kubernetes-version "$version" 2>/dev/null | grep "/$1:"; }
 
-# Without these kube-proxy would only fail over and over, and take the processor from the others.
-add_tables() { # add_tables ROOT
-    local program link
-    for program in usr/sbin/xtables-nft-multi usr/sbin/conntrack usr/bin/kmod; do add "$1" "$program"; done
-    for link in iptables iptables-save iptables-restore ip6tables ip6tables-save ip6tables-restore; do
-        ln -s xtables-nft-multi "$1/usr/sbin/$link"
-    done
-    ln -s ../bin/kmod "$1/usr/sbin/modprobe"
-    cp -r "$work/$libraries/xtables" "$1/$libraries/"
-    for program in "$work/$libraries"/xtables/*.so; do libraries_of "$1" "$program"; done
-    mkdir -p "$1/usr/lib/modules" "$1/run"
-}
-
 add_pause() { # add_pause ROOT
     tar -xOf "$work/usr/share/machined/embedded.tar" ./layer.tar | tar -C "$1" -x ./pause
 }

@@ -9,6 +9,7 @@ mod hypervisor;
 mod local;
 mod lone;
 pub mod netns;
+mod pods;
 mod qmp;
 mod registry;
 mod releases;
@@ -32,13 +33,14 @@ pub use emulation::emulated;
 pub use hypervisor::Hypervisor;
 pub use local::LocalCluster;
 pub use lone::{
-    booted, lone_control_plane, ready_kubeconfig, restore_ready_cluster, restore_unconfigured,
-    reusable_control_plane, settled,
+    booted, bootstrap_cluster, lone_control_plane, ready_kubeconfig, restore_ready_cluster,
+    restore_unconfigured, reusable_control_plane, settled,
 };
+pub use pods::{pods_ready, until_kubectl_prints};
 pub use registry::{Pushed, Registry, peer};
 pub use releases::{UPGRADED, release, upgradable, upgrade};
 pub use requests::Requests;
-pub use seed::{seed_in_a_drive, seed_on_a_disk};
+pub use seed::{add_static_address, seed_in_a_drive, seed_on_a_disk};
 pub use server::{Server, empty_disk};
 pub use snapshot::cached_files;
 pub use storage::Storage;

@@ -90,6 +90,21 @@ pub fn ready_kubeconfig(home: &Path, machine: &Machine, node: &str) -> anyhow::R
     Ok(kubeconfig)
 }
 
+/// Makes a one-node cluster of a machine that waits for its first config. Returns a kubeconfig once the node is Ready.
+pub fn bootstrap_cluster(
+    home: &Path,
+    machine: &Machine,
+    node: &str,
+    config: &Path,
+) -> anyhow::Result<PathBuf> {
+    let config = config.display().to_string();
+    machinectl(home, &["apply-config", "-n", node, "-f", &config], 60)?;
+    machine.console("cp1 serves the machine API, generation 1", 120)?;
+    machinectl(home, &["bootstrap", "-n", node], 60)?;
+    settled(home, node)?;
+    ready_kubeconfig(home, machine, node)
+}
+
 /// Restores a one-node cluster that was bootstrapped with `config` and is Ready.
 ///
 /// Returns the machine, the value for `-n` and a kubeconfig. Use it with [`reusable_control_plane`].
@@ -101,16 +116,11 @@ pub fn restore_ready_cluster(
     let home = shop.path();
     let state = Key::new("ready cluster").with_file(config)?;
     let machine = snapshot::restore((image, shop), spec, state, |machine| {
-        let (node, config) = (node_argument(spec, machine), config.display().to_string());
+        let node = node_argument(spec, machine);
         machine.console("machined: maintenance", 120)?;
-        machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
-        machine.console("cp1 serves the machine API, generation 1", 120)?;
-        machinectl(home, &["bootstrap", "-n", &node], 60)?;
-        settled(home, &node)?;
+        let kubeconfig = bootstrap_cluster(home, machine, &node, config)?;
         // The restored machine has other ports, and gets its own kubeconfig.
-        Ok(std::fs::remove_file(ready_kubeconfig(
-            home, machine, &node,
-        )?)?)
+        Ok(std::fs::remove_file(kubeconfig)?)
     })?;
     let node = node_argument(spec, &machine);
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;

@@ -44,6 +44,12 @@ impl Registry {
         Self::filled_by(home, "images.sh", &[&folder, &kubernetes, &store])
     }
 
+    /// Starts a registry with the images of real add-ons, and writes their manifests to `home`.
+    pub fn with_addons(home: &Path, image: &Image) -> anyhow::Result<Self> {
+        let [image, folder] = [image.folder(), home].map(|path| path.display().to_string());
+        Self::filled_by(home, "addons.sh", &[&image, &folder])
+    }
+
     /// Starts it and has a script fill it, whose last argument is its URL.
     pub(crate) fn filled_by(home: &Path, script: &str, words: &[&str]) -> anyhow::Result<Self> {
         let port = crate::vm::free_port()?;

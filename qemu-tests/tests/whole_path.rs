@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::ensure;
 use qemu_tests::{
     Deadline, Image, Machine, Workshop, apply, booted, gen_config, kubectl, lone_control_plane,
-    machinectl, machinectl_fails, put, ready_kubeconfig, settled,
+    machinectl, machinectl_fails, pods_ready, put, ready_kubeconfig, settled, until_kubectl_prints,
 };
 
 #[test]
@@ -21,6 +21,11 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     let held = "cluster:\n  virtualIP: {address: 10.0.2.50, advertIntervalMilliseconds: 3000}\n";
     let text = text
         .replace("\"10.0.2.15:6443\"", "\"10.0.2.50:6443\"")
+        .replacen(
+            "machine:\n",
+            "machine:\n  containerd: {appArmor: true}\n",
+            1,
+        )
         .replacen("cluster:\n", held, 1);
     // What no kernel takes costs that one setting, in this boot and the next.
     let refused = "  sysctls: {vm.swappiness: \"500\"}\n  kernelModules: [no_such_module]\n  \
@@ -55,7 +60,18 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     // keepalived holds the virtual IP under all that its unit is kept from.
     let held = "until ip -o address | grep -F ' 10.0.2.50/32 '; do sleep 1; done";
     machine.sh(held, 120)?;
+    machine.sh(
+        "systemctl show -P InvocationID containerd >/run/containerd-id",
+        30,
+    )?;
+    apply(
+        home,
+        &kubeconfig,
+        "addon-pods.yaml",
+        include_str!("whole_path/addon_pods.yaml"),
+    )?;
     workloads_run(home, &kubeconfig)?;
+    addon_pods_run(&kubeconfig, &mut machine)?;
     // Swap is for pods: the machine's own programs and their keys never get onto a disk.
     let limit = "cat /sys/fs/cgroup/system.slice/memory.swap.max; cat /proc/swaps";
     let limit = machine.sh(limit, 30)?;
@@ -71,6 +87,11 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
         (&config, &text),
     )?;
 
+    // The agent has reconciled two configs since the pod wrote its mirror file.
+    let untouched = "test -s /etc/containerd/certs.d/_default/hosts.toml && \
+                     systemctl show -P InvocationID containerd | grep -xFf /run/containerd-id";
+    machine.sh(untouched, 30)?;
+
     processors_for_pods_alone_from_the_next_boot_on(home, &node, &config)?;
     // What a power cut can leave of a certificate that kubelet has just written.
     machine.sh(
@@ -78,8 +99,10 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
         30,
     )?;
     machine.cut_power();
-    let (_machine, node) = booted(at, &spec, "cp1 serves the machine API, generation 4")?;
+    let (mut machine, node) = booted(at, &spec, "cp1 serves the machine API, generation 4")?;
     settled(home, &node)?;
+    let both_starts = "until grep -c start /opt/local-path-provisioner/pvc-1/starts | grep -x 2; do sleep 2; done";
+    machine.sh(both_starts, 400)?;
     shop.done();
     Ok(())
 }
@@ -198,7 +221,6 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
 spec:
-  replicas: 2
   selector: {matchLabels: {app: web}}
   template:
     metadata: {labels: {app: web}}
@@ -264,6 +286,20 @@ fn workloads_run(home: &Path, kubeconfig: &Path) -> anyhow::Result<()> {
         "a pod that asks for memory may swap {limit:?}"
     );
     Ok(())
+}
+
+fn addon_pods_run(kubeconfig: &Path, machine: &mut Machine) -> anyhow::Result<()> {
+    pods_ready(kubeconfig, &["pod", "-l", "app=addon"])?;
+    until_kubectl_prints(kubeconfig, &["logs", "local-path"], "start", 120)?;
+    until_kubectl_prints(
+        kubeconfig,
+        &["logs", "spegel"],
+        "cri-containerd.apparmor.d (enforce)",
+        120,
+    )?;
+    // Root in the pod with a user namespace is an unprivileged user on the host.
+    let mapped = "cat /proc/[0-9]*/uid_map 2>/dev/null | grep -E '^ +0 +[1-9][0-9]* +65536'";
+    machine.sh(mapped, 60).map(drop)
 }
 
 fn a_second_cluster_is_refused(home: &Path, node: &str) -> anyhow::Result<()> {
