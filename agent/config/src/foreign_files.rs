@@ -3,8 +3,6 @@
 use crate::problem::Fault;
 use crate::yaml::Node;
 
-/// The message for a manifest: no tool's config at all.
-pub const OBJECT: &str = "is an object of Kubernetes";
 const TALOS: &str = "is a Talos machine config";
 
 /// Where settings of other tools are put beside ours.
@@ -130,10 +128,36 @@ const KEYS: [(&[&str], &str, &str); 7] = [
     ),
 ];
 
-/// What a document is that is none of ours; none where nothing is known of it.
+/// The `apiVersion` prefixes of kubeadm, and of the components that it configures.
+const KUBEADM_FAMILY: [&str; 5] = [
+    "kubeadm.k8s.io/",
+    "kubelet.config.k8s.io/",
+    "kubeproxy.config.k8s.io/",
+    "kubescheduler.config.k8s.io/",
+    "apiserver.config.k8s.io/",
+];
+
+/// The kinds of foreign documents that the importers treat differently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ForeignKind {
+    /// A config of kubeadm or of a Kubernetes component, or a kubeconfig.
+    KubernetesConfig,
+    /// A manifest for the cluster.
+    KubernetesObject,
+    /// Any other tool's file.
+    Other,
+}
+
+/// Explains which other tool a document is for. Returns `None` if the document is not recognised.
 pub fn of(document: &Node) -> Option<Fault> {
+    identify(document).map(|(_, fault)| fault)
+}
+
+/// Like [`of`], and also returns the document's kind.
+pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
     let text = |key| document.get(key).and_then(Node::text);
-    let fault = |what: &str, hint: &str| Some(Fault::new(what).hint(hint));
+    let of_kind = |kind, what: &str, hint: &str| Some((kind, Fault::new(what).hint(hint)));
+    let fault = |what: &str, hint: &str| of_kind(ForeignKind::Other, what, hint);
     let version = text("apiVersion").unwrap_or_default();
     if document.get("sops").is_some() {
         return fault(
@@ -142,19 +166,30 @@ pub fn of(document: &Node) -> Option<Fault> {
         );
     }
     if version == "v1" && text("kind") == Some("Config") {
-        return fault("is a kubeconfig", "it is for kubectl, not for machines");
+        return of_kind(
+            ForeignKind::KubernetesConfig,
+            "is a kubeconfig",
+            "it is for kubectl, not for machines",
+        );
     }
     if let Some((_, what, hint)) = VERSIONS
         .iter()
         .find(|(begin, ..)| version.starts_with(begin))
     {
+        if KUBEADM_FAMILY
+            .iter()
+            .any(|prefix| version.starts_with(prefix))
+        {
+            return of_kind(ForeignKind::KubernetesConfig, what, hint);
+        }
         return fault(what, hint);
     }
     if !version.is_empty() {
         let object = document.get("metadata").is_some() && text("kind").is_some();
         return match object && !version.starts_with("machined/") {
-            true => fault(
-                OBJECT,
+            true => of_kind(
+                ForeignKind::KubernetesObject,
+                "is an object of Kubernetes",
                 "kubectl apply -f FILE, or its text in cluster.extraManifests",
             ),
             false => None,
@@ -179,7 +214,7 @@ pub fn of(document: &Node) -> Option<Fault> {
         let talos = ["version", "debug", "persist"]
             .iter()
             .any(|key| document.get(key).is_some());
-        return talos.then(|| Fault::new(TALOS).hint(MANUAL));
+        return fault(TALOS, MANUAL).filter(|_| talos);
     }
     let found = KEYS
         .iter()

@@ -17,6 +17,8 @@ pub struct Problem {
     pub message: String,
     /// What would make it right, where that is known.
     pub hint: Option<String>,
+    /// Whether the value conflicts with the pod subnet, so that another pod subnet may solve the problem.
+    pub conflicts_with_pod_subnet: bool,
 }
 
 impl fmt::Display for Problem {
@@ -58,6 +60,7 @@ impl Problems {
                 path: String::new(),
                 message: format!("{left_out} more problems are not listed"),
                 hint: None,
+                conflicts_with_pod_subnet: false,
             });
         }
         Self(problems)
@@ -70,6 +73,7 @@ impl Problems {
             path: String::new(),
             message: message.into(),
             hint: Some(hint.into()),
+            conflicts_with_pod_subnet: false,
         }])
     }
 
@@ -141,6 +145,8 @@ pub struct Fault {
     pub message: String,
     /// What would make it right, where that is known.
     pub hint: Option<String>,
+    /// Whether the value conflicts with the pod subnet, so that another pod subnet may solve the problem.
+    pub conflicts_with_pod_subnet: bool,
 }
 
 impl Fault {
@@ -149,7 +155,14 @@ impl Fault {
         Self {
             message: message.into(),
             hint: None,
+            conflicts_with_pod_subnet: false,
         }
+    }
+
+    /// Marks the fault as a conflict with the pod subnet.
+    pub(crate) fn about_pod_subnet(mut self) -> Self {
+        self.conflicts_with_pod_subnet = true;
+        self
     }
 
     /// The same, with what to do about it.

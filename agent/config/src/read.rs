@@ -163,6 +163,7 @@ pub fn text(bytes: &[u8]) -> Result<&str, Problems> {
             path: String::new(),
             message: "is not UTF-8".to_owned(),
             hint: Some("save the file as UTF-8".to_owned()),
+            conflicts_with_pod_subnet: false,
         };
         Problems::new(vec![problem], 0)
     })?;

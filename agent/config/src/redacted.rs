@@ -58,6 +58,7 @@ pub(crate) fn problems(node: &Node, text: &str) -> Vec<Problem> {
         path: path.to_string(),
         message: message.to_owned(),
         hint: Some(hint.to_owned()),
+        conflicts_with_pod_subnet: false,
     };
     if is_shown(node, text) {
         let hint = "leave this document out: a machine keeps the secrets that it has; a new one needs the cluster's own";

@@ -105,6 +105,7 @@ impl<'a> Report<'a> {
             path: path.to_string(),
             message: fault.message,
             hint: fault.hint,
+            conflicts_with_pod_subnet: fault.conflicts_with_pod_subnet,
         });
     }
 

@@ -259,6 +259,7 @@ fn problem(at: &Node, message: &str, hint: &str) -> Problem {
         path: String::new(),
         message: message.to_owned(),
         hint: Some(hint.to_owned()),
+        conflicts_with_pod_subnet: false,
     }
 }
 

@@ -134,6 +134,7 @@ impl Stream {
             path: path.to_owned(),
             message: fault.message,
             hint: fault.hint,
+            conflicts_with_pod_subnet: false,
         });
     }
 

@@ -323,6 +323,7 @@ impl Builder<'_> {
             path: self.path(),
             message: message.to_owned(),
             hint: Some(hint.to_owned()),
+            conflicts_with_pod_subnet: false,
         });
     }
 

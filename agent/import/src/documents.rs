@@ -1,5 +1,6 @@
 //! The documents of all inputs: which kinds there are, and that each is there once.
 
+use machine_config::foreign_files::ForeignKind;
 use machine_config::syntax::{self, Body, Node, Path, Place, nearest, quote};
 use machine_config::{Fault, Problem, foreign_files};
 
@@ -196,14 +197,15 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
         return documents.put(kind, node, file, account);
     }
     let whole = written(file, "", Path::root(), node.place);
-    // What is kubeadm's, or of programs that it configures, is known better below.
-    let stranger = foreign_files::of(&node).filter(|fault| !fault.message.contains("kube"));
-    if let Some(mut fault) = stranger {
+    // The code below has more specific errors for the configs of kubeadm and Kubernetes.
+    if let Some((kind, mut fault)) = foreign_files::identify(&node)
+        && kind != ForeignKind::KubernetesConfig
+    {
         if holds_kubeadms(&node) {
             fault.hint =
                 Some("save the content of its write_files as a file, and import that".to_owned());
         }
-        return match fault.message == foreign_files::OBJECT {
+        return match kind == ForeignKind::KubernetesObject {
             true => documents.1.push((whole, fault)),
             false => account.refuse(&whole, fault),
         };

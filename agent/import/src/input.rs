@@ -50,6 +50,7 @@ impl Origin {
             path,
             message: fault.message,
             hint: fault.hint,
+            conflicts_with_pod_subnet: false,
         };
         Finding { file, problem }
     }

@@ -84,6 +84,7 @@ fn judged(draft: &Draft, index: usize, value: Value, probes: &mut usize) -> Opti
     Some(own.map(|problem| Fault {
         message: problem.message,
         hint: problem.hint,
+        conflicts_with_pod_subnet: false,
     }))
 }
 

@@ -193,7 +193,7 @@ fn with_flag((asked, moves): (&Asked, bool), entry: &Entry, fault: Fault) -> Fau
     let flag = flags.find(|(path, _)| at(path) == entry.at);
     // An address is right by itself, or it is not; ranges can make room for it.
     let own = entry.at == at(&PODS);
-    let room = moves && !own && fault.message.contains("podSubnet");
+    let room = moves && !own && fault.conflicts_with_pod_subnet;
     let flag = match flag {
         Some(_) if room => "--pod-subnet",
         Some((_, flag)) if *flag != "--pod-subnet" || own => flag,
@@ -242,6 +242,7 @@ fn fault(problem: Problem) -> Fault {
     Fault {
         message: problem.message,
         hint: problem.hint,
+        conflicts_with_pod_subnet: problem.conflicts_with_pod_subnet,
     }
 }
 

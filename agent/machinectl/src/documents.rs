@@ -197,6 +197,7 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
                     path: String::new(),
                     message: "there are no secrets in it".to_owned(),
                     hint: None,
+                    conflicts_with_pod_subnet: false,
                 },
             )]
         }

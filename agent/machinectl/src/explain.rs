@@ -256,10 +256,10 @@ pub fn status(target: &Target, verb: &str, status: &tonic::Status, notes: &Notes
         Code::PermissionDenied | Code::Unauthenticated => {
             Failure::not_permitted(format!("{label}: {verb} is not permitted: {said}"))
         }
-        Code::Unimplemented => Failure::failed(format!("{label}: it does not serve {verb}")).next(
+        Code::Unimplemented => Failure { unimplemented: true, ..Failure::failed(format!("{label}: it does not serve {verb}")).next(
             "this machine is in maintenance (it has no config yet: apply-config), or it runs an \
              older agent",
-        ),
+        ) },
         Code::Unavailable | Code::DeadlineExceeded => {
             Failure::unreachable(format!("{label}: {verb}: {said}"))
         }

@@ -27,6 +27,8 @@ pub struct Failure {
     pub message: String,
     /// What a person can do about it.
     pub next: Option<String>,
+    /// The machine answered, but does not offer the call: it has no config yet, or runs an older agent.
+    pub unimplemented: bool,
 }
 
 impl Failure {
@@ -36,6 +38,7 @@ impl Failure {
             kind,
             message: message.into(),
             next: None,
+            unimplemented: false,
         }
     }
 

@@ -90,6 +90,7 @@ impl<T> OneByOne<T> {
             kind: failure.kind,
             message,
             next,
+            unimplemented: failure.unimplemented,
         })
     }
 }

@@ -6,6 +6,7 @@ mod progress;
 use std::time::Duration;
 
 use machine_config::Role;
+use machine_plan::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
 pub use boots::{gone, rebooted, restarted};
@@ -231,10 +232,8 @@ fn needs_bootstrap(status: &StatusResponse) -> bool {
         return false;
     }
     let waits = |stage: &Stage| match stage.cause.as_str() {
-        // An agent that does not say it as a value.
-        "" => {
-            stage.verdict == "blocked" && stage.message.contains("waiting for the bootstrap order")
-        }
+        // Older agents report no cause.
+        "" => stage.verdict == "blocked" && stage.message.contains(WAITING_FOR_BOOTSTRAP),
         cause => cause == "needs-bootstrap",
     };
     let behind = |stage: &Stage| matches!(stage.verdict.as_str(), "settled" | "held");

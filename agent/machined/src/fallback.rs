@@ -13,7 +13,7 @@ use machine_plan::judge::{Evidence, Terms, Verdict};
 use machine_plan::observed::{Observed, Probe};
 use machine_plan::stages::Stage;
 
-use crate::status::StageStatus;
+use crate::status::{StageStatus, StageVerdict};
 use crate::watch::Looping;
 
 /// What is known of it.
@@ -258,7 +258,9 @@ fn restarts(program: Program, observed: &Observed, stages: &[StageStatus]) -> Op
             observed.kube.api_server == Probe::Seen(()),
         ),
     };
-    let settled = |status: &StageStatus| status.name == stage.word() && status.verdict == "settled";
+    let settled = |status: &StageStatus| {
+        status.name == stage.word() && status.verdict == StageVerdict::Settled
+    };
     if !works || !stages.iter().any(settled) {
         return None;
     }

@@ -95,7 +95,7 @@ fn of_status(board: &Board) -> Vec<Metric> {
     let stages = status.stages.iter().map(|stage| {
         let labels = vec![
             ("stage", stage.name.to_owned()),
-            ("verdict", stage.verdict.to_owned()),
+            ("verdict", stage.verdict.as_str().to_owned()),
             ("cause", stage.cause.to_owned()),
         ];
         (labels, 1.0)

@@ -16,12 +16,13 @@ use machine_plan::facts::HostFacts;
 use machine_plan::membership::Membership;
 use machine_plan::observed::Observed;
 use machine_plan::render::{Earlier, TOKEN_LIFETIME};
+use machine_plan::stable_text::with_next_step;
 use machine_plan::stages::{Stage, plan};
 use machine_plan::verdict::{Plan, Verdict};
 
 use crate::fallback::{Fallback, Refusing};
 use crate::minors::Minors;
-use crate::status::{Board, Intermediates, StageStatus, Status};
+use crate::status::{Board, Intermediates, StageStatus, StageVerdict, Status};
 use crate::wake::Wake;
 use crate::watch::Watch;
 use crate::watchdog::Watchdog;
@@ -61,7 +62,7 @@ type LastDesired = (
 struct StageOutcome {
     stage: Stage,
     changed: bool,
-    failure: Option<String>,
+    failure: Option<NodeError>,
 }
 
 impl Reconciler {
@@ -274,14 +275,17 @@ impl Reconciler {
                 let failure = e.to_string();
                 // What fails again as it did is no news.
                 let same = |s: &StageStatus| s.name == stage.word() && s.message == failure;
-                if !before.iter().any(|s| same(s) && s.verdict == "failed") {
+                if !before
+                    .iter()
+                    .any(|s| same(s) && s.verdict == StageVerdict::Failed)
+                {
                     self.board
                         .emit("action", action.object(), format!("{action}: {failure}"));
                 }
                 return StageOutcome {
                     stage,
                     changed,
-                    failure: Some(failure),
+                    failure: Some(e),
                 };
             }
             if action.repeats() {
@@ -315,10 +319,10 @@ impl Reconciler {
 
     fn tell(&self, before: &[StageStatus], now: &[StageStatus]) {
         for stage in now {
-            if !before.contains(stage) && stage.verdict != "acting" {
+            if !before.contains(stage) && stage.verdict != StageVerdict::Acting {
                 let message = match stage.message.as_str() {
-                    "" => stage.verdict.to_owned(),
-                    why => format!("{}: {why}", stage.verdict),
+                    "" => stage.verdict.as_str().to_owned(),
+                    why => format!("{}: {why}", stage.verdict.as_str()),
                 };
                 self.board.emit("stage", stage.name, message);
             }
@@ -357,7 +361,7 @@ fn stages(plan: &Plan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
         let failed = outcomes
             .iter()
             .find(|o| o.stage == *stage)
-            .and_then(|o| o.failure.clone());
+            .and_then(|o| o.failure.as_ref());
         let (cause, next_step) = match verdict {
             Verdict::Blocked {
                 cause, next_step, ..
@@ -365,19 +369,19 @@ fn stages(plan: &Plan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
             _ => ("", String::new()),
         };
         let (verdict, message) = match (verdict, failed) {
-            (_, Some(why)) => ("failed", why),
-            (Verdict::Settled, _) => ("settled", String::new()),
+            (_, Some(error)) => (StageVerdict::Failed, error.to_string()),
+            (Verdict::Settled, _) => (StageVerdict::Settled, String::new()),
             (Verdict::Act { actions }, _) => {
                 let names: Vec<_> = actions.iter().map(ToString::to_string).collect();
-                ("acting", names.join(", "))
+                (StageVerdict::Acting, names.join(", "))
             }
             (Verdict::Blocked { reason, .. }, _) if next_step.is_empty() => {
-                ("blocked", reason.clone())
+                (StageVerdict::Blocked, reason.clone())
             }
             (Verdict::Blocked { reason, .. }, _) => {
-                ("blocked", format!("{reason}; next: {next_step}"))
+                (StageVerdict::Blocked, with_next_step(reason, &next_step))
             }
-            (Verdict::Held { by }, _) => ("held", format!("waits for {}", by.word())),
+            (Verdict::Held { by }, _) => (StageVerdict::Held, format!("waits for {}", by.word())),
         };
         StageStatus {
             name: stage.word(),
@@ -385,6 +389,10 @@ fn stages(plan: &Plan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
             message,
             cause,
             next_step,
+            io_error: failed.and_then(NodeError::io_kind),
+            unapplied_object: failed
+                .and_then(NodeError::unapplied_object)
+                .map(str::to_owned),
         }
     };
     plan.stages.iter().map(one).collect()

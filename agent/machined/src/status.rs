@@ -15,19 +15,46 @@ use tokio::sync::{broadcast, watch};
 /// Events kept for replay.
 const KEPT: usize = 512;
 
+/// The result of a stage in one reconcile pass, from the best to the worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StageVerdict {
+    #[default]
+    Settled,
+    Held,
+    Acting,
+    Blocked,
+    Failed,
+}
+
+impl StageVerdict {
+    /// The name in the API and in metrics.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Settled => "settled",
+            Self::Held => "held",
+            Self::Acting => "acting",
+            Self::Blocked => "blocked",
+            Self::Failed => "failed",
+        }
+    }
+}
+
 /// A stage as shown.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StageStatus {
     /// Its word.
     pub name: &'static str,
-    /// "settled", "acting", "blocked", "held" or "failed".
-    pub verdict: &'static str,
+    pub verdict: StageVerdict,
     /// Why, and what to do.
     pub message: String,
     /// What a blocked one waits for, as a word; empty for others.
     pub cause: &'static str,
     /// What would help, where that is known: `message` ends with it.
     pub next_step: String,
+    /// The kind of I/O error, if a file operation made the stage fail.
+    pub io_error: Option<std::io::ErrorKind>,
+    /// The Kubernetes object that the stage failed to apply.
+    pub unapplied_object: Option<String>,
 }
 
 /// The whole of it, as of the last look.
@@ -48,9 +75,8 @@ pub struct Status {
 impl Status {
     /// The worst that became of a stage.
     fn outcome(&self) -> &'static str {
-        let became = |word: &&str| self.stages.iter().any(|stage| stage.verdict == *word);
-        let words = ["failed", "blocked", "acting", "held"];
-        words.into_iter().find(became).unwrap_or("settled")
+        let verdicts = self.stages.iter().map(|stage| stage.verdict);
+        verdicts.max().unwrap_or_default().as_str()
     }
 }
 

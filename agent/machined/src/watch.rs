@@ -89,7 +89,7 @@ impl Watch {
             observed,
             stages,
             unreadable: &unreadable,
-            unwritable: unwritable.as_deref(),
+            unwritable: unwritable.as_ref(),
             loops: &loops,
             etcd_silent: self.etcd_silent(desired, observed),
             clock: &self.clock(ledger, entry),

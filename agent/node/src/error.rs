@@ -1,5 +1,9 @@
 //! Why an effect on the machine did not happen.
 
+use std::io::ErrorKind;
+
+use crate::ledger::LedgerError;
+
 /// Why an effect did not happen. Names the operation and the object.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
@@ -41,6 +45,14 @@ pub enum NodeError {
         /// Why.
         why: String,
     },
+    /// The API server refused an object, or did not answer.
+    #[error("cannot apply {object}: {why}")]
+    Apply {
+        /// Kind and name.
+        object: String,
+        /// The API server's error.
+        why: String,
+    },
     /// etcd's cluster refused or did not answer.
     #[error("cannot {operation} {object}: {why}")]
     Etcd {
@@ -75,7 +87,27 @@ pub enum NodeError {
     Order(String),
     /// The ledger could not be written.
     #[error(transparent)]
-    Ledger(#[from] crate::ledger::LedgerError),
+    Ledger(#[from] LedgerError),
+}
+
+impl NodeError {
+    /// The kind of the I/O error behind a failed file operation.
+    pub fn io_kind(&self) -> Option<ErrorKind> {
+        match self {
+            Self::File { source, .. } | Self::Ledger(LedgerError::Io { source, .. }) => {
+                Some(source.kind())
+            }
+            _ => None,
+        }
+    }
+
+    /// The kind and name of the Kubernetes object that could not be applied.
+    pub fn unapplied_object(&self) -> Option<&str> {
+        match self {
+            Self::Apply { object, .. } => Some(object),
+            _ => None,
+        }
+    }
 }
 
 /// An error and its causes in one line.

@@ -96,6 +96,27 @@ pub enum LedgerError {
     },
 }
 
+/// The last failed write to the ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteFailure {
+    /// The operation, the path and the cause.
+    pub message: String,
+    /// Distinguishes a full or read-only file system from other causes.
+    pub kind: std::io::ErrorKind,
+}
+
+impl WriteFailure {
+    fn of(error: &LedgerError) -> Option<Self> {
+        let LedgerError::Io { source, .. } = error else {
+            return None;
+        };
+        Some(Self {
+            message: format!("{error}: {source}"),
+            kind: source.kind(),
+        })
+    }
+}
+
 /// A document on its way into the ledger.
 pub struct Acceptance {
     /// The stream exactly as received.
@@ -134,7 +155,7 @@ pub struct Ledger {
     image: Option<Image>,
     inner: Mutex<Inner>,
     /// Why the last write failed.
-    trouble: Mutex<Option<String>>,
+    trouble: Mutex<Option<WriteFailure>>,
 }
 
 struct Inner {
@@ -177,20 +198,20 @@ impl Ledger {
 
     /// Why the ledger cannot be written, if a write failed and a trial write
     /// fails still: room that is there again is noticed without a new document.
-    pub fn unwritable(&self) -> Option<String> {
+    pub fn unwritable(&self) -> Option<WriteFailure> {
         let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         trouble.as_ref()?;
         let path = self.directory.join("trial");
         let trial = durable::replace(&path, b"machined", 0o600).map_err(io("write", &path));
         let _ = std::fs::remove_file(&path);
-        *trouble = trial.err().map(|e| told(&e));
+        *trouble = trial.err().and_then(|error| WriteFailure::of(&error));
         trouble.clone()
     }
 
     fn watched<T>(&self, result: Result<T, LedgerError>) -> Result<T, LedgerError> {
         if let Err(error @ LedgerError::Io { .. }) = &result {
             let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-            *trouble = Some(told(error));
+            *trouble = WriteFailure::of(error);
         }
         result
     }
@@ -385,13 +406,6 @@ impl Ledger {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn told(error: &LedgerError) -> String {
-    match error {
-        LedgerError::Io { source, .. } => format!("{error}: {source}"),
-        other => other.to_string(),
     }
 }
 

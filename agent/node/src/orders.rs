@@ -165,8 +165,10 @@ impl Orders {
                 Ok(())
             };
             gone.and_then(|()| self.lasting.parent().map_or(Ok(()), durable::sync))
-                .map_err(|e| {
-                    NodeError::Order(format!("cannot take {id} out of the ledger: {e}"))
+                .map_err(|source| NodeError::File {
+                    operation: "remove",
+                    path: self.lasting.display().to_string(),
+                    source,
                 })?;
         }
         files::forget_note(&self.of_boot)?;

@@ -27,6 +27,7 @@ pub mod reset;
 pub mod rollout;
 pub mod serving;
 pub mod snapshot;
+pub mod stable_text;
 pub mod stages;
 pub mod starts;
 pub mod trial;

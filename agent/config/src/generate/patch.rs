@@ -185,6 +185,7 @@ fn one(name: &str, place: Place, path: &str, fault: Fault) -> GenerateError {
         path: path.to_owned(),
         message: fault.message,
         hint: fault.hint,
+        conflicts_with_pod_subnet: false,
     };
     refused(name, Problems::new(vec![problem], 0))
 }

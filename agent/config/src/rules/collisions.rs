@@ -29,8 +29,9 @@ pub(super) fn judge(
         ranges()
             .find(|(_, range)| range.contains(&ip))
             .map(|(name, range)| {
-                Fault::new(format!("{ip} lies inside {name} {range}"))
-                    .hint(format!("change it, or cluster.networking.{name}"))
+                let mut fault = Fault::new(format!("{ip} lies inside {name} {range}"));
+                fault.conflicts_with_pod_subnet = name == "podSubnet";
+                fault.hint(format!("change it, or cluster.networking.{name}"))
             })
     };
     let moves = |ip: IpAddr| {
@@ -83,7 +84,8 @@ pub(super) fn judge(
                 .iter()
                 .any(|range| range.addr().is_ipv4() == ip.is_ipv4())
         {
-            let fault = Fault::new(format!("is of another family than podSubnet {first}"));
+            let fault = Fault::new(format!("is of another family than podSubnet {first}"))
+                .about_pod_subnet();
             report.value(&at, fault.hint("both IPv4, or both IPv6"));
         }
     }
@@ -135,7 +137,8 @@ fn families(
         return;
     }
     if !all.any(|address| address.addr().is_ipv4() == first.addr().is_ipv4()) {
-        let fault = Fault::new(format!("no address is of podSubnet's family ({first})"));
+        let fault =
+            Fault::new(format!("no address is of podSubnet's family ({first})")).about_pod_subnet();
         report.value(&at, fault.hint("add one, or change cluster.networking"));
     }
 }

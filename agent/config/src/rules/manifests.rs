@@ -26,6 +26,7 @@ fn faults(manifest: &str) -> Vec<Fault> {
         return vec![Fault {
             message,
             hint: problem.hint,
+            conflicts_with_pod_subnet: false,
         }];
     }
     let objects: Vec<Node> = objects

@@ -309,7 +309,10 @@ fn judged(one: &Typed, text: &str, version: Option<KubernetesVersion>) -> Result
     if let Some(problem) = problems.into_iter().next() {
         let message = format!("line {} of it {}", problem.line, problem.message);
         let hint = problem.hint;
-        return Err(Fault { message, hint });
+        return Err(Fault {
+            hint,
+            ..Fault::new(message)
+        });
     }
     roots.retain(|root| !root.is_nothing());
     let shape = || {

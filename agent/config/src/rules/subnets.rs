@@ -54,7 +54,7 @@ pub(super) fn judge(
         ranges.iter().map(|range| range.addr().is_ipv4()).collect()
     };
     if families(&pods) != families(&services) {
-        let fault = Fault::new("has other address families than podSubnet");
+        let fault = Fault::new("has other address families than podSubnet").about_pod_subnet();
         report.value(
             &services_at,
             fault.hint("name the same families in the same order"),

@@ -36,6 +36,7 @@ impl Walk<'_, '_> {
         let fault = Fault {
             message: format!("{} is not one of {all}", quote(&text)),
             hint: near.map(|near| format!("did you mean {near}?")),
+            conflicts_with_pod_subnet: false,
         };
         self.report.broken(node.place, path, fault);
         None

@@ -270,7 +270,7 @@ impl Making<'_> {
                 Err(failure) => failure,
             };
             let passing = matches!(failure.kind, Kind::Unreachable | Kind::NotPermitted)
-                || failure.message.contains("does not serve");
+                || failure.unimplemented;
             if !passing {
                 return Err(failure);
             }

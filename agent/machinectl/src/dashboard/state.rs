@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use machine_plan::stable_text::is_failure_event;
 use machined_proto::v1::{EtcdStatusResponse, Event, LogLine, StatusResponse};
 
 /// The lines that are kept of events and of a log.
@@ -242,7 +243,7 @@ impl Dashboard {
             }
             News::Event(event) => self.push(Line {
                 time_ms: event.time_ms,
-                bad: event.message.contains("failed"),
+                bad: is_failure_event(&event.message),
                 text: format!("{} {}: {}", event.kind, event.object, event.message),
             }),
             News::Line(line) => self.push(Line {

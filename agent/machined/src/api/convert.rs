@@ -141,7 +141,7 @@ pub fn event(event: status::Event) -> v1::Event {
 pub fn stage(stage: status::StageStatus) -> v1::Stage {
     v1::Stage {
         name: stage.name.to_owned(),
-        verdict: stage.verdict.to_owned(),
+        verdict: stage.verdict.as_str().to_owned(),
         message: stage.message,
         cause: stage.cause.to_owned(),
         next_step: stage.next_step,

@@ -59,7 +59,7 @@ fn well(restarts: u32) -> (Observed, [StageStatus; 1]) {
     observed.host.units = BTreeMap::from([("kubelet.service".to_owned(), Probe::Seen(unit))]);
     let settled = StageStatus {
         name: Stage::Kubelet.word(),
-        verdict: "settled",
+        verdict: StageVerdict::Settled,
         ..StageStatus::default()
     };
     (observed, [settled])

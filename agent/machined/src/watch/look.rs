@@ -1,9 +1,11 @@
 //! The conditions of one look: pure.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use machine_config::MachineConfig;
 use machine_node::conditions::{Condition, Kind};
+use machine_node::ledger::WriteFailure;
 use machine_plan::desired::ETCD;
 use machine_plan::etcd_health::NOSPACE;
 use machine_plan::minors::Misfit;
@@ -14,7 +16,7 @@ use machine_plan::stages::Stage;
 
 use super::kernel::KernelRefusal;
 use crate::clock;
-use crate::status::StageStatus;
+use crate::status::{StageStatus, StageVerdict};
 
 /// Less than this is hardly any room …
 const ROOM: u64 = 100 << 20;
@@ -38,7 +40,7 @@ pub struct Look<'a> {
     /// Files of the ledger that cannot be used.
     pub unreadable: &'a [String],
     /// Why the ledger cannot be written, if it cannot.
-    pub unwritable: Option<&'a str>,
+    pub unwritable: Option<&'a WriteFailure>,
     /// Who ends again and again, and its last lines.
     pub loops: &'a [Looping],
     /// How long etcd has been silent though it should serve.
@@ -55,14 +57,6 @@ pub struct Look<'a> {
     pub refused: &'a [KernelRefusal],
     /// What was wrong before.
     pub before: &'a [Condition],
-}
-
-impl Look<'_> {
-    /// Which manifest of the config is not taken.
-    fn manifest(&self, message: &str) -> Option<String> {
-        let (object, _) = message.strip_prefix("cannot apply ")?.split_once(": ")?;
-        place_of(self.config, object)
-    }
 }
 
 /// One that ends again and again.
@@ -130,17 +124,24 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
     for KernelRefusal { name, why } in look.refused {
         found.push(Condition::new(Kind::KernelRefused, name, why));
     }
-    for stage in look.stages.iter().filter(|s| s.verdict == "failed") {
+    for stage in look
+        .stages
+        .iter()
+        .filter(|s| s.verdict == StageVerdict::Failed)
+    {
         let own = match stage.name == Stage::Firewall.word() {
             true => Kind::FirewallNotLoaded,
             false => Kind::StageFailed,
         };
-        let kind = refused(&stage.message).unwrap_or(own);
+        let kind = stage.io_error.and_then(disk_condition).unwrap_or(own);
         let condition = Condition::new(kind, stage.name, stage.message.clone());
-        found.push(match look.manifest(&stage.message) {
-            Some(place) => condition.next(format!("correct {place}, and apply the config")),
-            None => condition,
-        });
+        let object = stage.unapplied_object.as_ref();
+        found.push(
+            match object.and_then(|object| place_of(look.config, object)) {
+                Some(place) => condition.next(format!("correct {place}, and apply the config")),
+                None => condition,
+            },
+        );
     }
     found
 }
@@ -242,20 +243,17 @@ fn ledger(look: &Look<'_>, found: &mut Vec<Condition>) {
             ),
         );
     }
-    if let Some(why) = look.unwritable {
-        let kind = refused(why).unwrap_or(Kind::StateUnwritable);
-        found.push(Condition::new(kind, "ledger", why));
+    if let Some(failure) = look.unwritable {
+        let kind = disk_condition(failure.kind).unwrap_or(Kind::StateUnwritable);
+        found.push(Condition::new(kind, "ledger", &failure.message));
     }
 }
 
-/// Whether an error is one of a full or read-only file system. By the number
-/// that every error of the system ends with: adapters only keep the text.
-fn refused(message: &str) -> Option<Kind> {
-    let has = |number: u32| message.contains(&format!("(os error {number})"));
-    match () {
-        // ENOSPC, EDQUOT; EROFS.
-        () if has(28) || has(122) => Some(Kind::DiskFull),
-        () if has(30) => Some(Kind::DiskReadOnly),
-        () => None,
+/// The condition for an error from a full or read-only file system.
+fn disk_condition(error: ErrorKind) -> Option<Kind> {
+    match error {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Some(Kind::DiskFull),
+        ErrorKind::ReadOnlyFilesystem => Some(Kind::DiskReadOnly),
+        _ => None,
     }
 }

@@ -10,7 +10,7 @@ use machine_plan::observed::{EndpointSilence, Observed, Probe, Room, SlowWrites,
 
 use super::*;
 use crate::clock;
-use crate::status::{Board, StageStatus};
+use crate::status::{Board, StageStatus, StageVerdict};
 
 fn look<'a>(observed: &'a Observed, change: impl FnOnce(&mut Look<'a>)) -> Vec<Condition> {
     let mut look = look_of(observed);
@@ -46,11 +46,11 @@ fn config(lines: &str) -> machine_config::MachineConfig {
 fn an_object_that_is_refused_is_found_in_the_config() {
     let lines = "  extraManifests:\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: z}}'\n  - '{apiVersion: v1, kind: ConfigMap, metadata: {name: a, namespace: b}}'\n";
     let config = config(lines);
-    let next = |message: &str| {
+    let next = |object: &str| {
         let stages = [StageStatus {
             name: "cluster",
-            verdict: "failed",
-            message: message.to_owned(),
+            verdict: StageVerdict::Failed,
+            unapplied_object: Some(object.to_owned()),
             ..StageStatus::default()
         }];
         let observed = Observed::default();
@@ -65,12 +65,9 @@ fn an_object_that_is_refused_is_found_in_the_config() {
         found.unwrap().next_step
     };
     let place = "correct cluster.extraManifests[1], and apply the config";
-    assert_eq!(
-        next("cannot apply ConfigMap b/a: data: must be a map"),
-        place
-    );
+    assert_eq!(next("ConfigMap b/a"), place);
     let usual = Kind::StageFailed.next_step();
-    assert_eq!(next("cannot apply ConfigMap b/other: no"), usual);
+    assert_eq!(next("ConfigMap b/other"), usual);
 }
 
 fn kinds(found: &[Condition]) -> Vec<Kind> {
@@ -116,10 +113,10 @@ fn room_has_a_threshold_that_does_not_flap() {
 
 #[test]
 fn errors_of_a_full_disk_are_told_from_others() {
-    let stages = ["28", "30", "13"].map(|number| StageStatus {
+    let stages = [28, 30, 13].map(|number| StageStatus {
         name: "certs",
-        verdict: "failed",
-        message: format!("cannot write /x: words of the day (os error {number})"),
+        verdict: StageVerdict::Failed,
+        io_error: Some(std::io::Error::from_raw_os_error(number).kind()),
         ..StageStatus::default()
     });
     let observed = Observed::default();
@@ -128,8 +125,11 @@ fn errors_of_a_full_disk_are_told_from_others() {
         kinds(&found),
         [Kind::DiskFull, Kind::DiskReadOnly, Kind::StageFailed]
     );
-    let full = "ledger: cannot write /l: No space left on device (os error 28)";
-    let found = look(&Observed::default(), |look| look.unwritable = Some(full));
+    let full = machine_node::ledger::WriteFailure {
+        message: "ledger: cannot write /l".to_owned(),
+        kind: std::io::ErrorKind::StorageFull,
+    };
+    let found = look(&observed, |look| look.unwritable = Some(&full));
     assert_eq!(kinds(&found), [Kind::DiskFull]);
 }
 
@@ -137,7 +137,7 @@ fn errors_of_a_full_disk_are_told_from_others() {
 fn rules_that_are_not_loaded_have_a_name_of_their_own() {
     let failed = |name| StageStatus {
         name,
-        verdict: "failed",
+        verdict: StageVerdict::Failed,
         message: "cannot reload machined-firewall.service: the job's result is failed".to_owned(),
         ..StageStatus::default()
     };

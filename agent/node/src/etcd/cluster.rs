@@ -166,7 +166,8 @@ impl EtcdClient {
     ) -> Result<(), NodeError> {
         let fail = |why| failed("add", format!("etcd member {name}"), why);
         // One that nobody could remember to be would be taken out again, and added, without end.
-        if let Some(why) = ledger.unwritable() {
+        if let Some(failure) = ledger.unwritable() {
+            let why = failure.message;
             return Err(fail(format!("who it is could not be remembered: {why}")));
         }
         let Voter {

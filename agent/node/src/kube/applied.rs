@@ -108,7 +108,10 @@ impl Kube {
         let mut wanted = wanted.map_err(|e| fail(e.to_string()))?;
         let (mut applied, mut refused) = (Vec::new(), Ok(()));
         for object in objects {
-            let fail = failed("apply", object);
+            let fail = |why| NodeError::Apply {
+                object: object_name(object),
+                why,
+            };
             match Box::pin(wanted.apply(object)).await {
                 Ok(now) => applied.extend(now.map(|now| (object_key(object), Some(now)))),
                 // 429 and 5xx are no word about this one. The definition of a kind may be among those that come.

@@ -350,8 +350,9 @@ fn full_disk(directory: &Path) {
         "{refused:?}"
     );
     assert_eq!(in_force(&ledger), Some(1));
-    let why = ledger.unwritable().unwrap();
-    assert!(why.contains("os error 28"), "{why}");
+    let failure = ledger.unwritable().unwrap();
+    assert!(failure.message.contains("os error 28"), "{failure:?}");
+    assert_eq!(failure.kind, std::io::ErrorKind::StorageFull);
     let again = open(&world, directory);
     assert_eq!((in_force(&again), again.unreadable().len()), (Some(1), 0));
 

@@ -7,6 +7,7 @@ use machine_plan::drain::DrainLimits;
 use machine_plan::machine_order::{MachineOrder, MachineVerb};
 use machine_plan::observed::{Probe, Retire};
 use machine_plan::render::etcd_peer_url;
+use machine_plan::stable_text::operation_ended;
 
 use super::{ANSWER_FIRST, virtual_ip};
 use crate::api_access::access_going_down;
@@ -157,7 +158,7 @@ impl Node {
         let Err(why) = goes.await else {
             return self.orders.step(id, |open| open.committed = true);
         };
-        self.end(&order, format!("failed: {why}")).await?;
+        self.end(&order, "failed", &why).await?;
         Err(NodeError::Order(why))
     }
 
@@ -169,11 +170,8 @@ impl Node {
                 "it is too late to call {id} off: the machine goes down"
             ))
         };
-        self.end(
-            &self.revocable(id)?.ok_or_else(late)?,
-            format!("called off: {why}"),
-        )
-        .await
+        self.end(&self.revocable(id)?.ok_or_else(late)?, "called off", why)
+            .await
     }
 
     fn revocable(&self, id: &str) -> Result<Option<MachineOrder>, NodeError> {
@@ -182,12 +180,17 @@ impl Node {
     }
 
     /// The record goes last: an agent that ends before finds the order, and not what was done for it alone.
-    async fn end(&self, order: &MachineOrder, how: String) -> Result<(), NodeError> {
+    async fn end(
+        &self,
+        order: &MachineOrder,
+        outcome: &str,
+        reason: &str,
+    ) -> Result<(), NodeError> {
         let stays = self.next_start(order, "stay").await;
         files::forget_note(Path::new(LEAVING))?;
         self.orders.forget(&order.id)?;
         let word = order.verb.word();
-        (self.orders.tell)(word, format!("{word} {how}"));
+        (self.orders.tell)(word, operation_ended(word, outcome, reason));
         stays.map_err(|why| {
             NodeError::Order(format!(
                 "the next start may be that of the {word} all the same: {why}"

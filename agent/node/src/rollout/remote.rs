@@ -16,6 +16,7 @@ use machine_plan::release::Version;
 use machine_plan::rollout::{
     Answer, Asked, Goal, LEASE, Machine, NEEDED, Open, Report, Rollout, State, Trial,
 };
+use machine_plan::stable_text::operation_end_reason;
 use machine_plan::stages::Stage;
 use machined_proto::v1;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -427,10 +428,7 @@ async fn called_off(client: &mut MachineServiceClient<Channel>) -> Option<String
     let mut last = None;
     while let Ok(Some(event)) = events.message().await {
         if event.kind == "order" && matches!(event.object.as_str(), "upgrade" | "reboot") {
-            last = event
-                .message
-                .split_once(": ")
-                .map(|(_, why)| why.to_owned());
+            last = operation_end_reason(&event.message).map(str::to_owned);
         }
     }
     last

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use super::look::Look;
 use crate::files::RenderedFile;
 use crate::observed::Probe;
+use crate::stable_text::WAITING_FOR_BOOTSTRAP;
 use crate::verdict::Verdict;
 
 /// No member is to be here. An API server makes a cluster of an empty etcd, whose machines that has, so the
@@ -45,7 +46,7 @@ pub(super) fn external_etcd(look: &Look<'_>) -> Verdict {
 pub(super) fn no_members(look: &Look<'_>) -> Verdict {
     Verdict::unbegun(
         format!(
-            "no cluster answers at the endpoint {}: waiting for the bootstrap order, or for a control plane to \
+            "no cluster answers at the endpoint {}: {WAITING_FOR_BOOTSTRAP}, or for a control plane to \
              answer there",
             look.desired.endpoint()
         ),
@@ -70,7 +71,7 @@ pub(super) fn alone(look: &Look<'_>) -> Verdict {
         ),
         false => Verdict::unbegun(
             format!(
-                "no member answers at cluster.etcd.members: waiting for the bootstrap order, or for a \
+                "no member answers at cluster.etcd.members: {WAITING_FOR_BOOTSTRAP}, or for a \
                  member to answer there{why}"
             ),
             "machinectl bootstrap, on exactly one machine of role etcd",

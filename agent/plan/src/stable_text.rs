@@ -1,0 +1,57 @@
+//! The parts of messages that older agents and clients parse. They meet this agent during an upgrade, so these parts must not be reworded.
+//!
+//! Any other message may change. A program that needs a fact gets it from a field or an enum.
+
+/// Part of a blocked stage's message before `machinectl bootstrap`. The first `machinectl` has no `needs-bootstrap` cause, and looks for this.
+pub const WAITING_FOR_BOOTSTRAP: &str = "waiting for the bootstrap order";
+
+/// Appends a hint to a stage's message. Older clients split the message again, to print the hint only once.
+#[must_use]
+pub fn with_next_step(reason: &str, next_step: &str) -> String {
+    format!("{reason}; next: {next_step}")
+}
+
+/// The event for an operation that ended without a reboot. Neither `verb` nor `outcome` may contain a colon.
+#[must_use]
+pub fn operation_ended(verb: &str, outcome: &str, reason: &str) -> String {
+    format!("{verb} {outcome}: {reason}")
+}
+
+/// The reason in an [`operation_ended`] event. A rollout's leader reads it from the machine that it upgrades.
+#[must_use]
+pub fn operation_end_reason(event: &str) -> Option<&str> {
+    event.split_once(": ").map(|(_, reason)| reason)
+}
+
+/// Whether the dashboard highlights an event. Events have no severity, so the message of a failure should contain this word.
+#[must_use]
+pub fn is_failure_event(event: &str) -> bool {
+    event.contains("failed")
+}
+
+/// Each test repeats the parser of the oldest version that has one.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machinectl_of_10840ad_recognises_the_wait_for_bootstrap() {
+        assert_eq!(WAITING_FOR_BOOTSTRAP, "waiting for the bootstrap order");
+    }
+
+    #[test]
+    fn machinectl_of_9005063_finds_the_next_step() {
+        let message = with_next_step("etcd is down", "machinectl logs etcd");
+        let parts = message.split_once("; next: ");
+        assert_eq!(parts, Some(("etcd is down", "machinectl logs etcd")));
+    }
+
+    #[test]
+    fn rollout_leader_of_8e6b4cd4_finds_why_an_upgrade_ended() {
+        let reason = "default/db-0: the eviction was refused";
+        let event = operation_ended("upgrade", "failed", reason);
+        assert_eq!(event.split_once(": ").map(|parts| parts.1), Some(reason));
+        assert_eq!(operation_end_reason(&event), Some(reason));
+        assert!(is_failure_event(&event));
+    }
+}
