@@ -12,10 +12,12 @@ use machine_node::journal::Journal;
 use machine_node::kubelet::CertificateRequests;
 use machine_node::ledger::Ledger;
 use machine_node::orders::Orders;
+use machine_node::paths;
+use machine_node::paths::{LEAVING, NOTES};
 use machine_node::reset::not_wiped;
 use machine_node::rollout::Kept;
 use machine_node::systemd::Systemd;
-use machine_node::{LEAVING, NOTES, Node, Tell, boot, devices, files, image, trial};
+use machine_node::{Node, Tell, boot, devices, files, image, trial};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -36,8 +38,6 @@ use crate::wake::Wake;
 use crate::watch::Watch;
 use crate::watchdog::Watchdog;
 
-const STATE: &str = "/var/lib/machined";
-
 /// Between tries of what only another's end makes possible: a port, a partition.
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -49,7 +49,6 @@ const TIME_TOLD: Duration = Duration::from_secs(600);
 
 /// Runs until told to stop.
 pub async fn run() -> anyhow::Result<()> {
-    let state = Path::new(STATE);
     let board = Arc::new(Board::with_console(boot::console));
     let stop = stop_on_signal()?;
     let watchdog = Watchdog::default();
@@ -60,14 +59,14 @@ pub async fn run() -> anyhow::Result<()> {
         Source::Boot,
         Kind::StateUnreadable,
         "ledger",
-        async || Ledger::open(&state.join("ledger"), boot::clock()),
+        async || Ledger::open(Path::new(paths::LEDGER), boot::clock()),
     );
     let Some(ledger) = opened.await else {
         return Ok(());
     };
     let ledger = Arc::new(ledger.on_image(image::own()));
     let mut raised = raise_clock(&ledger, last_synchronized_ms());
-    let audit = Audit::new(&state.join("audit.log"), Arc::clone(&board));
+    let audit = Audit::new(Path::new(paths::AUDIT_LOG), Arc::clone(&board));
 
     tokio::spawn(undriven(Arc::clone(&board)));
     tokio::spawn(untimed(Arc::clone(&board), synchronized));
@@ -136,12 +135,16 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
         raised,
         listener,
     } = begun;
-    let state = Path::new(STATE);
     let entry = ledger
         .current()
         .context("the ledger lost the config it has just accepted")?;
     let asked = Arc::<CertificateRequests>::default();
-    let identity = Identity::new(&entry, state, Arc::clone(&asked), Arc::clone(&board))?;
+    let identity = Identity::new(
+        &entry,
+        Path::new(paths::IDENTITY),
+        Arc::clone(&asked),
+        Arc::clone(&board),
+    )?;
     let front = Arc::clone(&identity.front);
     let of_this_boot = trial::failed().into_iter().chain(not_wiped::condition());
     board.set_conditions(Source::Boot, of_this_boot.collect());
@@ -152,7 +155,7 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
     }
     let wake = Wake::default();
     let systemd = Systemd::default();
-    let orders = orders(&state.join("ledger"), Arc::clone(&board), wake.clone());
+    let orders = orders(Path::new(paths::LEDGER), Arc::clone(&board), wake.clone());
     let node = Arc::new(Node::new(
         systemd.clone(),
         Arc::clone(&ledger),
@@ -170,7 +173,7 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
     let rollouts = Rollouts::new(
         Arc::clone(&ledger),
         Arc::clone(&board),
-        Kept::new(&state.join("rollout")),
+        Kept::new(Path::new(paths::ROLLOUT_RELEASE)),
     );
     let parts = Parts {
         ledger: Arc::clone(&ledger),

@@ -57,15 +57,15 @@ struct Basis {
 }
 
 impl Identity {
-    /// A first certificate. `state`: the agent's folder.
+    /// Loads or issues the first certificate. `file` stores a certificate that a control plane has signed.
     pub fn new(
         entry: &Entry,
-        state: &Path,
+        file: &Path,
         asked: Arc<CertificateRequests>,
         board: Arc<Board>,
     ) -> anyhow::Result<Self> {
         let basis = Basis::of(entry)?;
-        let kept = state.join("identity.pem");
+        let kept = file.to_owned();
         let (credentials, signed) = match entry.bundle.config.role().holds_keys() {
             true => match issue(entry, &basis.request) {
                 Ok(issued) => (issued, Some(now_ms())),

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use machine_node::LEAVING;
 use machine_node::kube::{Connector, Error, KubeClient};
+use machine_node::paths::LEAVING;
 use machine_plan::render::{PKI, READYZ, UNREADY_FILE};
 use tokio::time::{Instant, timeout};
 

@@ -8,11 +8,9 @@ use machine_plan::action::Action;
 use machine_plan::drain::DrainLimits;
 use machine_plan::render::MANIFESTS;
 
-use super::{
-    Node, NodeError, certs, drain, facts, files, kubelet, links, note, release, routes, trial,
-    unit_note,
-};
+use super::{Node, NodeError, certs, drain, facts, files, kubelet, links, release, routes, trial};
 use crate::ledger::Entry;
+use crate::paths::{note, unit_note};
 use crate::time::now_ms;
 
 impl Node {

@@ -11,8 +11,9 @@ use machine_pki::{CertificateFacts, Secret, inspect, is_current};
 use machine_plan::observed::Probe;
 use machine_plan::render::node_user;
 
-use super::{NodeError, files, unit_note};
+use super::{NodeError, files};
 use crate::durable;
+use crate::paths::unit_note;
 
 /// Its unit.
 pub const UNIT: &str = "kubelet.service";

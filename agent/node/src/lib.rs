@@ -44,6 +44,7 @@ mod logind;
 pub mod minors;
 mod observe;
 pub mod orders;
+pub mod paths;
 pub mod pods;
 pub mod pressure;
 mod probe;
@@ -66,7 +67,6 @@ pub mod time;
 pub mod trial;
 pub mod volumes;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
@@ -79,12 +79,6 @@ use crate::orders::Orders;
 pub use api_access::access;
 pub use drain::DrainPreview;
 pub use error::NodeError;
-
-/// Where this boot's notes are: what units were started with, what was applied.
-pub const NOTES: &str = "/run/machined";
-
-/// There while this machine is about to go down: it no longer holds what it shares.
-pub const LEAVING: &str = "/run/machined/leaving";
 
 /// Hears what happens: to what, and what it is.
 pub type Tell = Arc<dyn Fn(&str, String) + Send + Sync>;
@@ -171,14 +165,6 @@ fn membership(ledger: &Ledger) -> Probe<Membership> {
         Ok(None) => Probe::Absent,
         Err(error) => Probe::Unreadable(crate::error::chain(&error)),
     }
-}
-
-fn note(name: &str) -> PathBuf {
-    PathBuf::from(NOTES).join(name)
-}
-
-fn unit_note(unit: &str) -> PathBuf {
-    note("units").join(unit)
 }
 
 #[cfg(test)]

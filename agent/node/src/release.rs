@@ -21,14 +21,11 @@ use super::boot_loader::esp::{self, Esp};
 use super::trial::{self, Record};
 use super::{boot_loader, firmware, kernel_arguments};
 use crate::durable;
+use crate::paths;
 
 pub use accepts::{accepts, config_problems};
 pub use receive::{blob, receive};
 pub(crate) use slot::EMPTY;
-
-/// Where a release lies until it is written, and its manifest afterwards.
-const FOLDER: &str = "/var/lib/machined/release";
-const STATE: &str = "/var/lib/machined";
 
 /// Whose releases this system believes.
 const ROOTS: &str = "/usr/share/machined/release-roots.pem";
@@ -94,11 +91,11 @@ impl System {
     pub fn look() -> Self {
         let (running, os_release) = (running(), os_release());
         let trial = Record::last().map(|record| record.seen_by(running, trial::is_one()));
-        let free = rustix::fs::statvfs(STATE)
+        let free = rustix::fs::statvfs(paths::STATE)
             .map_or(0, |room| room.f_bavail.saturating_mul(room.f_frsize));
         let (other, ready) = (
             other(running),
-            read::<Manifest>(Path::new(FOLDER).join(READY)).ok(),
+            read::<Manifest>(Path::new(paths::STAGED_RELEASE).join(READY)).ok(),
         );
         Self {
             running,
@@ -112,7 +109,7 @@ impl System {
             trial,
             on_trial: trial::goes_on(),
             free,
-            folder: PathBuf::from(FOLDER),
+            folder: PathBuf::from(paths::STAGED_RELEASE),
             roots: PathBuf::from(ROOTS),
             min_keys_serial: setting(&os_release, "MACHINED_KEYS_SERIAL"),
         }
@@ -149,9 +146,8 @@ impl System {
 
 /// Reads the slots' history from a state partition that is mounted at `var`.
 pub(crate) fn slot_history(var: &Path) -> SlotHistory {
-    let below = |path: &str| var.join(path.trim_start_matches("/var/"));
-    let trial = Record::read(&below(trial::RECORD)).unwrap_or_default();
-    let staged = read::<Manifest>(below(FOLDER).join(READY)).ok();
+    let trial = Record::read(&paths::below(var, paths::TRIAL_RECORD)).unwrap_or_default();
+    let staged = read::<Manifest>(paths::below(var, paths::STAGED_RELEASE).join(READY)).ok();
     let (kept, on_trial) = match (&trial.outcome, trial.to) {
         (Some(outcome), Some(to)) => (Some(if outcome.kept { to } else { trial.from }), false),
         (_, to) => (None, to.is_some()),
@@ -212,10 +208,10 @@ fn other_of(names: impl Iterator<Item = String>, running: Version) -> Option<Ver
 pub async fn run(work: &str) -> anyhow::Result<()> {
     match work {
         "write" => {
-            let written = write::write(Path::new(FOLDER)).await;
+            let written = write::write(Path::new(paths::STAGED_RELEASE)).await;
             if let Err(error) = &written {
                 // Its room is the machine's again.
-                let _ = std::fs::remove_dir_all(FOLDER);
+                let _ = std::fs::remove_dir_all(paths::STAGED_RELEASE);
                 tell(&Progress {
                     failed: format!("{error:#}"),
                     ..Progress::default()
@@ -273,7 +269,7 @@ async fn start() -> anyhow::Result<()> {
         .context("this machine's kernel comes from outside its disk")?;
     firmware::forget_choices();
     let there = boot_loader::all(esp.path())?;
-    let ready = read::<Manifest>(Path::new(FOLDER).join(READY)).ok();
+    let ready = read::<Manifest>(Path::new(paths::STAGED_RELEASE).join(READY)).ok();
     let staged = ready.filter(|manifest| manifest.version == order.version);
     let rollback = staged.is_none() && System::look().previous_version() == Ok(order.version);
     let (image, own, floor) = match staged {

@@ -18,14 +18,13 @@ use super::boot_loader::{self, esp::Esp};
 use super::firmware::variable;
 use super::release;
 use super::systemd::Systemd;
-use super::{files, hardware_watchdog, note};
+use super::{files, hardware_watchdog};
 use crate::conditions::{Condition, Kind};
 use crate::ledger::Ledger;
+use crate::paths;
+use crate::paths::note;
 use crate::time::now_ms;
 use crate::{boot, durable};
-
-/// The record, on the state partition.
-pub(crate) const RECORD: &str = "/var/lib/machined/trial";
 
 /// Which entry the boot loader counted, by systemd's boot loader interface: `\loader\entries\NAME`.
 const COUNTED: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
@@ -154,7 +153,7 @@ impl Record {
 
     /// The last one; none where there was none, or none that can be read.
     pub fn last() -> Option<Self> {
-        Self::read(Path::new(RECORD))
+        Self::read(Path::new(paths::TRIAL_RECORD))
     }
 
     pub(crate) fn read(path: &Path) -> Option<Self> {
@@ -164,7 +163,7 @@ impl Record {
 
     /// Durable when it returns.
     pub fn keep(&self) -> anyhow::Result<()> {
-        self.write(Path::new(RECORD))
+        self.write(Path::new(paths::TRIAL_RECORD))
     }
 
     fn write(&self, path: &Path) -> anyhow::Result<()> {
@@ -292,7 +291,7 @@ pub async fn run() -> anyhow::Result<()> {
     };
     // Without it nobody could order anything else.
     before.units.insert(health::AGENT.to_owned());
-    let ledger = Ledger::open(Path::new("/var/lib/machined/ledger"), boot::clock()).ok();
+    let ledger = Ledger::open(Path::new(paths::LEDGER), boot::clock()).ok();
     let terms = match start.what.version {
         Some(_) => Terms::SYSTEM,
         None => Terms::KERNEL_ARGUMENTS,

@@ -11,7 +11,13 @@ async fn a_machine_goes_on_though_its_authority_has_not_begun() {
         let ledger = enrolled(directory.path(), node.stream().expose());
         let (entry, board) = (ledger.current().unwrap(), Arc::<Board>::default());
         assert!(clock::begun(entry.bundle.secrets.as_ref().unwrap()) > Some(now_ms()));
-        let identity = Identity::new(&entry, directory.path(), Arc::default(), board).unwrap();
+        let identity = Identity::new(
+            &entry,
+            &directory.path().join("identity.pem"),
+            Arc::default(),
+            board,
+        )
+        .unwrap();
         assert_eq!(identity.signed, None, "it is asked for again");
     }
 }

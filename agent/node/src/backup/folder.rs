@@ -12,9 +12,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::durable;
 use crate::etcd::Snapshot;
-
-/// On the state partition.
-const FOLDER: &str = "/var/lib/machined/backups";
+use crate::paths;
 
 /// How files end: the data, what is known of it, and what is not whole.
 const DATA: &str = "db";
@@ -62,7 +60,7 @@ impl Kept {
 
 impl Default for Folder {
     fn default() -> Self {
-        Self::at(FOLDER)
+        Self::at(paths::BACKUPS)
     }
 }
 

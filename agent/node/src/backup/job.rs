@@ -10,8 +10,8 @@ use machine_plan::backup::{BackupRun, RunEnd, Runs, Store};
 use machine_plan::membership::MemberId;
 use serde::{Deserialize, Serialize};
 
-use crate::NOTES;
 use crate::durable;
+use crate::paths::NOTES;
 use crate::time::now_ms;
 
 /// A program that does one job, and ends.

@@ -225,7 +225,7 @@ impl Agent {
                 Arc::clone(&ledger),
                 Arc::default(),
                 Orders::new(
-                    Path::new(crate::NOTES),
+                    Path::new(crate::paths::NOTES),
                     &Path::new(STATE).join("ledger"),
                     Arc::new(|_, _| {}),
                 ),

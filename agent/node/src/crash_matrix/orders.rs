@@ -55,7 +55,7 @@ fn tried(verb: MachineVerb, expected: &'static [&'static str]) {
     machine::alone(Bench::scripted, async move |bench| {
         bench.write(&UNITS.map(|unit| (unit, Behaviour::Works)));
         drop(cluster::enrolled(Path::new(STATE), &machine::document()));
-        crate::durable::make_directories(Path::new(crate::NOTES)).unwrap();
+        crate::durable::make_directories(Path::new(crate::paths::NOTES)).unwrap();
         let lasts = matches!(verb, MachineVerb::Reset(_));
         let order = MachineOrder {
             id: "o".to_owned(),

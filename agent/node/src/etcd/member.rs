@@ -14,8 +14,9 @@ use machine_plan::order::{EtcdOrder, EtcdVerb};
 
 use super::cluster::{EtcdPeers, MembersReport, remembered};
 use crate::ledger::Entry;
+use crate::paths::note;
 use crate::time::now_ms;
-use crate::{Node, NodeError, facts, files, note};
+use crate::{Node, NodeError, facts, files};
 
 /// How long others are asked while this machine's own member does not answer.
 const ELSEWHERE: Duration = Duration::from_secs(3);

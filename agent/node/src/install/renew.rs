@@ -15,6 +15,7 @@ use super::write::{self, InstallSource};
 use super::{Installer, Progress, blocking, doing, state};
 use crate::disks::table::{self, Entry};
 use crate::ledger::Ledger;
+use crate::paths;
 use crate::release::{self, EMPTY};
 use crate::{boot, firmware, image};
 
@@ -132,7 +133,7 @@ fn same(from: &Path, disk: &Path, start: u64) -> anyhow::Result<()> {
 
 /// The kernel arguments of the config in a state partition's folder, unless this version does not take that config.
 pub(super) fn accepted(var: &Path, has: Option<&Image>) -> anyhow::Result<Vec<String>> {
-    let folder = var.join("lib/machined/ledger");
+    let folder = paths::below(var, paths::LEDGER);
     if !folder.exists() {
         return Ok(Vec::new());
     }

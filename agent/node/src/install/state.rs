@@ -9,12 +9,10 @@ use super::sync_time;
 use crate::boot;
 use crate::durable;
 use crate::ledger::{Acceptance, Ledger};
-use crate::sources::seed_network;
+use crate::paths;
 
 /// Where the partition is mounted meanwhile.
 const PLACE: &str = "/run/machined/state";
-
-const AUDIT: &str = "/var/lib/machined/audit.log";
 
 /// Puts a config into the state partition, where the machine will look for it. Where etcd is to be on this disk, says how
 /// quick that is. Blocks.
@@ -55,19 +53,19 @@ pub fn mounted<T>(
 
 /// The same below a folder.
 pub fn give(var: &Path, accepted: Acceptance) -> anyhow::Result<()> {
-    let folder = var.join("lib/machined");
+    let folder = paths::below(var, paths::STATE);
     durable::make_directories(&var.join("lib")).context("make the state's folders")?;
     durable::make_directory(&folder, 0o700).context("make the state's folders")?;
     // The installed machine has a config, so it does not read the seed again.
-    if let Ok(network) = std::fs::read(seed_network::STORED) {
-        durable::replace(&folder.join("seed-network-config"), &network, 0o600)
+    if let Ok(network) = std::fs::read(paths::SEED_NETWORK) {
+        durable::replace(&paths::below(var, paths::SEED_NETWORK), &network, 0o600)
             .context("keep the seed's network-config")?;
     }
-    let ledger = Ledger::open(&folder.join("ledger"), boot::clock())?;
+    let ledger = Ledger::open(&paths::below(var, paths::LEDGER), boot::clock())?;
     ledger.accept(accepted)?;
     // Who has asked for it is written down already, where nothing lasts.
-    if let Ok(written) = std::fs::read(AUDIT) {
-        durable::replace(&folder.join("audit.log"), &written, 0o600)
+    if let Ok(written) = std::fs::read(paths::AUDIT_LOG) {
+        durable::replace(&paths::below(var, paths::AUDIT_LOG), &written, 0o600)
             .context("keep the audit log")?;
     }
     Ok(())

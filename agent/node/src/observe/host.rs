@@ -6,8 +6,9 @@ use machine_plan::desired::{CNI_FILE, OURS};
 use machine_plan::observed::{HostSeen, Probe, Route, UnitSeen};
 
 use super::Look;
+use crate::paths::unit_note;
 use crate::probe::{PROBE, limited, silent};
-use crate::{boot, certs, disk_space, facts, files, routes, trial, unit_note, volumes};
+use crate::{boot, certs, disk_space, facts, files, routes, trial, volumes};
 
 /// Of systemd and the kernel.
 pub(super) struct Answers {

@@ -12,8 +12,9 @@ use machine_plan::observed::{HostSeen, KubeSeen, NodeSeen, PeerSeen, Probe, Prox
 use machine_plan::serving::ServingRequest;
 
 use super::Look;
+use crate::paths::{note, unit_note};
 use crate::probe::if_so;
-use crate::{endpoint, files, kubelet, kubelet_state, note, pods, proxy, unit_note};
+use crate::{endpoint, files, kubelet, kubelet_state, pods, proxy};
 
 /// Of API servers.
 pub(super) struct Answers {

@@ -14,7 +14,8 @@ use crate::api_access::access_going_down;
 use crate::drain::{self, DrainPreview, Draining};
 use crate::kube::Kube;
 use crate::ledger::Entry;
-use crate::{LEAVING, Node, NodeError, facts, files, kubelet, logind, release, reset, retire};
+use crate::paths::LEAVING;
+use crate::{Node, NodeError, facts, files, kubelet, logind, release, reset, retire};
 
 /// Between two looks at whether kubelet runs.
 const KUBELET_LOOKS: Duration = Duration::from_secs(1);

@@ -9,7 +9,8 @@ use machine_config::MachineConfig;
 use machine_plan::render::leaving_set;
 use tokio::process::Command;
 
-use crate::{LEAVING, facts, files};
+use crate::paths::LEAVING;
+use crate::{facts, files};
 
 /// The longest that keepalived may take to let the virtual IP go, and how often that is looked at.
 const RELEASE: Duration = Duration::from_secs(10);

@@ -18,12 +18,11 @@ use super::{Progress, USR, other, running, tell};
 use crate::boot_loader::esp;
 use crate::disks::table;
 use crate::ledger::{self, Entry, Generation, Ledger, State};
+use crate::paths;
 use crate::systemd::Systemd;
 use crate::{files, image, programs};
 
 const ANSWERS: Duration = Duration::from_secs(120);
-
-const LEDGER: &str = "/var/lib/machined/ledger";
 
 /// Where the other `/usr` is mounted meanwhile.
 const PLACE: &str = "/run/machined/other-usr";
@@ -91,7 +90,10 @@ pub async fn config_problems(systemd: &Systemd) -> anyhow::Result<Vec<String>> {
 
 /// Runs `machined accepts` from the `/usr` on a partition. `kubernetes` defaults to the version in that `/usr`.
 async fn problems_of(usr: &Path, kubernetes: Option<&str>) -> anyhow::Result<Vec<String>> {
-    let configs = configs_to_check(&Ledger::open(Path::new(LEDGER), crate::boot::clock())?)?;
+    let configs = configs_to_check(&Ledger::open(
+        Path::new(paths::LEDGER),
+        crate::boot::clock(),
+    )?)?;
     std::fs::create_dir_all(PLACE).with_context(|| format!("make {PLACE}"))?;
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
     mount(usr, PLACE, c"erofs", flags, None).with_context(|| format!("mount {}", usr.display()))?;
@@ -163,7 +165,7 @@ pub fn accepts() -> anyhow::Result<()> {
     let refused = refused(
         &text,
         own.as_ref(),
-        (ledger::pins(Path::new(LEDGER)), image::own()),
+        (ledger::pins(Path::new(paths::LEDGER)), image::own()),
     );
     println!("{}", serde_json::to_string(&Answer { refused })?);
     Ok(())

@@ -11,7 +11,8 @@ use rustix::mount::MountFlags;
 use super::wipe::tell;
 use crate::conditions::{Condition, Kind};
 use crate::install::state;
-use crate::{durable, files, note};
+use crate::paths::note;
+use crate::{durable, files};
 
 /// The list's file, in `/var/lib`, and its name in `/run` once it is reported.
 const FILE: &str = "machined-not-wiped";

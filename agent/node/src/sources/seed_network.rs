@@ -10,11 +10,9 @@ use anyhow::{Context, anyhow};
 use machine_config::{Network, read_seed_network};
 use machine_plan::render;
 
+use crate::paths;
 use crate::systemd::Systemd;
 use crate::{boot, durable, files};
-
-/// The seed's file, as UTF-8.
-pub(crate) const STORED: &str = "/var/lib/machined/seed-network-config";
 
 /// The files that an earlier seed may have left.
 const RENDERED: [&str; 2] = [
@@ -24,7 +22,7 @@ const RENDERED: [&str; 2] = [
 
 /// The stored network. Empty if the machine never had a seed with a network.
 pub fn stored() -> Network {
-    let bytes = std::fs::read(STORED).ok();
+    let bytes = std::fs::read(paths::SEED_NETWORK).ok();
     bytes
         .and_then(|bytes| read_seed_network(&bytes).ok())
         .unwrap_or_default()
@@ -52,11 +50,11 @@ pub(super) async fn update(from_seed: Option<anyhow::Result<String>>) {
 
 fn store(text: &str) -> anyhow::Result<()> {
     read_seed_network(text.as_bytes()).map_err(|problems| anyhow!("{problems}"))?;
-    if std::fs::read_to_string(STORED).is_ok_and(|stored| stored == text) {
+    if std::fs::read_to_string(paths::SEED_NETWORK).is_ok_and(|stored| stored == text) {
         return Ok(());
     }
-    durable::replace(Path::new(STORED), text.as_bytes(), 0o600)
-        .with_context(|| format!("write {STORED}"))
+    durable::replace(Path::new(paths::SEED_NETWORK), text.as_bytes(), 0o600)
+        .with_context(|| format!("write {}", paths::SEED_NETWORK))
 }
 
 /// Returns whether a file changed.
