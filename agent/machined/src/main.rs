@@ -2,6 +2,7 @@
 
 mod api;
 mod clock;
+mod command;
 mod daemon;
 mod fallback;
 mod identity;
@@ -22,18 +23,26 @@ mod watchdog;
 
 use std::process::ExitCode;
 
-use machine_node::{
-    backup, boot, hardware_watchdog, kernel_arguments, kubelet_state, release, reset, swap, trial,
-    volumes,
-};
+use machine_node::boot;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::command::Command;
+
 fn main() -> ExitCode {
-    if std::env::args().any(|argument| argument == "--version") {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    if arguments.contains(&"--version") {
         println!("machined {}", env!("CARGO_PKG_VERSION"));
         return ExitCode::SUCCESS;
     }
+    let command = match Command::parse(&arguments) {
+        Ok(command) => command,
+        Err(error) => {
+            eprintln!("machined: {error}");
+            return ExitCode::from(2);
+        }
+    };
     log();
     if rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
@@ -42,44 +51,7 @@ fn main() -> ExitCode {
         tracing::error!("another TLS provider is installed");
         return ExitCode::FAILURE;
     }
-    // One thread: the work is waiting, and every further thread costs memory.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let done =
-        runtime
-            .map_err(Into::into)
-            .and_then(|runtime| match std::env::args().nth(1).as_deref() {
-                // What systemd starts in the agent's place when there is no state to work on,
-                Some("no-state") => runtime.block_on(no_state::run()),
-                // beside keepalived,
-                Some("readyz") => runtime.block_on(readyz::run()),
-                // before each start of kubelet,
-                Some("kubelet-state") => kubelet_state::run(),
-                // for further disks,
-                Some("volumes") => runtime.block_on(volumes::run()),
-                // for pods' memory on disk,
-                Some("swap") => runtime.block_on(swap::run()),
-                // for what the boot loader is told,
-                Some("kernel-arguments") => runtime.block_on(kernel_arguments::run()),
-                // in a boot that has to prove itself, and for another version of this system,
-                Some("trial") => runtime.block_on(trial::run()),
-                Some("release") => {
-                    runtime.block_on(release::run(&std::env::args().nth(2).unwrap_or_default()))
-                }
-                Some("accepts") => release::accepts(),
-                // for a reset,
-                Some("reset") => {
-                    runtime.block_on(reset::run(&std::env::args().nth(2).unwrap_or_default()))
-                }
-                // for copies of etcd's data, and their way to storage,
-                Some("etcd-backup") => runtime.block_on(backup::take()),
-                Some("etcd-send") => runtime.block_on(backup::send()),
-                // and before the hardware watches the machine.
-                Some("watchdog") => runtime.block_on(hardware_watchdog::run()),
-                _ => runtime.block_on(daemon::run()),
-            });
-    match done {
+    match command.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{e:#}");

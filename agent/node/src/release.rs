@@ -204,10 +204,23 @@ fn other_of(names: impl Iterator<Item = String>, running: Version) -> Option<Ver
     versions.filter(|version| *version != running).max()
 }
 
-/// What systemd starts for the agent.
-pub async fn run(work: &str) -> anyhow::Result<()> {
-    match work {
-        "write" => {
+/// A privileged step of an upgrade. The agent runs each one as an instance of `machined-release@.service`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReleaseStep {
+    /// Writes the received release to the inactive slot.
+    Write,
+    /// Checks that the agent in the inactive slot accepts the config.
+    Check,
+    /// Makes the inactive slot the next boot entry.
+    Start,
+    /// Undoes `Start`.
+    Cancel,
+}
+
+/// Runs one step in the helper process.
+pub async fn run(step: ReleaseStep) -> anyhow::Result<()> {
+    match step {
+        ReleaseStep::Write => {
             let written = write::write(Path::new(paths::STAGED_RELEASE)).await;
             if let Err(error) = &written {
                 // Its room is the machine's again.
@@ -219,10 +232,9 @@ pub async fn run(work: &str) -> anyhow::Result<()> {
             }
             written
         }
-        "check" => accepts::check_inactive().await,
-        "start" => start().await,
-        "stay" => stay().await,
-        other => anyhow::bail!("{other} is none of write, check, start and stay"),
+        ReleaseStep::Check => accepts::check_inactive().await,
+        ReleaseStep::Start => start().await,
+        ReleaseStep::Cancel => stay().await,
     }
 }
 

@@ -7,7 +7,7 @@ mod wipe;
 
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use machine_config::MachineConfig;
 use machine_plan::render::ETCD_DATA;
 use machine_plan::reset::{Storage, Wipe};
@@ -74,12 +74,25 @@ pub(crate) fn order(wipe: &Wipe) -> anyhow::Result<()> {
     )?)
 }
 
-/// What systemd starts: for the agent, and in the start that follows.
-pub async fn run(work: &str) -> anyhow::Result<()> {
+/// A privileged step of a reset. The agent runs the first three as instances of `machined-reset@.service`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResetStep {
+    /// Checks that `Start` can succeed.
+    Check,
+    /// Records the disks to wipe on the boot partition, and renames the state partition so that the next boot wipes it.
+    Start,
+    /// Undoes `Start`.
+    Cancel,
+    /// Wipes the disks, early in the next boot.
+    Wipe,
+}
+
+/// Runs one step in the helper process.
+pub async fn run(step: ResetStep) -> anyhow::Result<()> {
     let disk = esp::disk(Path::new(OWN))?;
-    match work {
-        "check" => check(&disk).await,
-        "start" => {
+    match step {
+        ResetStep::Check => check(&disk).await,
+        ResetStep::Start => {
             let order = std::fs::read(ORDER).with_context(|| format!("read {ORDER}"))?;
             let esp = Esp::mount(Path::new(esp::OWN)).await?;
             durable::replace(&esp.path().join(RECORD), &order, 0o600)
@@ -87,9 +100,8 @@ pub async fn run(work: &str) -> anyhow::Result<()> {
             drop(esp);
             call_state(&disk, DOOMED).await
         }
-        "stay" => call_state(&disk, STATE).await,
-        "wipe" => wipe::run(&disk).await,
-        other => bail!("{other} is none of check, start, stay and wipe"),
+        ResetStep::Cancel => call_state(&disk, STATE).await,
+        ResetStep::Wipe => wipe::run(&disk).await,
     }
 }
 

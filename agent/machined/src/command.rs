@@ -1,0 +1,135 @@
+//! The agent's command line. Without arguments, `machined` is the daemon. Each subcommand is a helper that a systemd unit runs,
+//! with the privileges that its job needs.
+
+use anyhow::{Context, bail};
+use machine_node::release::ReleaseStep;
+use machine_node::reset::ResetStep;
+use machine_node::{
+    backup, hardware_watchdog, kernel_arguments, kubelet_state, release, reset, swap, trial,
+    volumes,
+};
+
+use crate::{daemon, no_state, readyz};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Command {
+    Daemon,
+    /// Replaces the daemon when the state partition cannot be mounted.
+    NoState,
+    /// Checks the local API server for keepalived.
+    Readyz,
+    /// Removes outdated CPU and memory assignments before kubelet starts.
+    KubeletState,
+    /// Formats and mounts data disks.
+    Volumes,
+    Swap,
+    /// Writes a boot entry with the config's kernel arguments.
+    KernelArguments,
+    /// Runs the health checks of a trial boot.
+    Trial,
+    Release(ReleaseStep),
+    /// Validates a config on stdin. The agent of another version calls this before an upgrade or a rollback.
+    Accepts,
+    Reset(ResetStep),
+    EtcdBackup,
+    /// Uploads etcd backups to S3.
+    EtcdSend,
+    /// Loads the driver of the hardware watchdog.
+    Watchdog,
+}
+
+impl Command {
+    /// Parses the arguments after the program's name.
+    pub fn parse(arguments: &[&str]) -> anyhow::Result<Self> {
+        Ok(match arguments {
+            [] => Self::Daemon,
+            ["no-state"] => Self::NoState,
+            ["readyz"] => Self::Readyz,
+            ["kubelet-state"] => Self::KubeletState,
+            ["volumes"] => Self::Volumes,
+            ["swap"] => Self::Swap,
+            ["kernel-arguments"] => Self::KernelArguments,
+            ["trial"] => Self::Trial,
+            ["release", "write"] => Self::Release(ReleaseStep::Write),
+            ["release", "check"] => Self::Release(ReleaseStep::Check),
+            ["release", "start"] => Self::Release(ReleaseStep::Start),
+            ["release", "stay"] => Self::Release(ReleaseStep::Cancel),
+            // A later version may pass options that this one does not know.
+            ["accepts", ..] => Self::Accepts,
+            ["reset", "check"] => Self::Reset(ResetStep::Check),
+            ["reset", "start"] => Self::Reset(ResetStep::Start),
+            ["reset", "stay"] => Self::Reset(ResetStep::Cancel),
+            ["reset", "wipe"] => Self::Reset(ResetStep::Wipe),
+            ["etcd-backup"] => Self::EtcdBackup,
+            ["etcd-send"] => Self::EtcdSend,
+            ["watchdog"] => Self::Watchdog,
+            _ => bail!(
+                "unknown command {:?}: run machined without arguments to start the agent",
+                arguments.join(" ")
+            ),
+        })
+    }
+
+    pub fn run(self) -> anyhow::Result<()> {
+        // One thread is enough for work that mostly waits, and each further thread costs memory.
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("cannot start the async runtime")?;
+        match self {
+            Self::Daemon => runtime.block_on(daemon::run()),
+            Self::NoState => runtime.block_on(no_state::run()),
+            Self::Readyz => runtime.block_on(readyz::run()),
+            Self::KubeletState => kubelet_state::run(),
+            Self::Volumes => runtime.block_on(volumes::run()),
+            Self::Swap => runtime.block_on(swap::run()),
+            Self::KernelArguments => runtime.block_on(kernel_arguments::run()),
+            Self::Trial => runtime.block_on(trial::run()),
+            Self::Release(step) => runtime.block_on(release::run(step)),
+            Self::Accepts => release::accepts(),
+            Self::Reset(step) => runtime.block_on(reset::run(step)),
+            Self::EtcdBackup => runtime.block_on(backup::take()),
+            Self::EtcdSend => runtime.block_on(backup::send()),
+            Self::Watchdog => runtime.block_on(hardware_watchdog::run()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_command_does_not_start_the_daemon() {
+        for arguments in [
+            &["volume"][..],
+            &["--help"],
+            &["reset"],
+            &["reset", "all"],
+            &["swap", "off"],
+        ] {
+            let error = Command::parse(arguments).unwrap_err().to_string();
+            assert!(error.contains(&arguments.join(" ")), "{error}");
+        }
+    }
+
+    #[test]
+    fn every_command_in_a_unit_file_is_known() {
+        let mut commands = 0;
+        for folder in ["dist", "../../image/tree/usr/lib/systemd/system"] {
+            let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+            let files = folder.read_dir().unwrap().map(|file| file.unwrap().path());
+            for unit in files.filter_map(|file| std::fs::read_to_string(file).ok()) {
+                let unit = unit.replace("%i", "check");
+                for line in unit.lines().filter(|line| line.starts_with("Exec")) {
+                    let mut words = line.split_whitespace();
+                    if words.next().unwrap().ends_with("/usr/bin/machined") {
+                        Command::parse(&words.collect::<Vec<_>>()).unwrap();
+                        commands += 1;
+                    }
+                }
+            }
+        }
+        assert!(commands >= 13, "found only {commands} commands");
+    }
+}
