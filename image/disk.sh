@@ -39,7 +39,7 @@ cp "$base/boot/systemd-bootx64.efi" "$loader"
 # Partitions with as many bytes as they need: the rest of each stays a hole.
 truncate -s "${esp}M" "$out/esp"
 # Clusters and what is before them by multiples of 4096 bytes: an install describes them anew on a disk with such sectors
-# (agent/node/src/install/fat.rs).
+# (agent/node/src/provision/install/fat.rs).
 mkfs.vfat --invariant -F 32 -s 8 -R 64 -n ESP "$out/esp" >/dev/null
 export MTOOLS_SKIP_CHECK=1
 mmd -i "$out/esp" ::EFI ::EFI/BOOT ::EFI/Linux ::loader

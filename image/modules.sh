@@ -63,7 +63,7 @@ find . -type f -printf '%P\n' -o -type l -printf '%P\n' | LC_ALL=C sort | LC_ALL
 find . -type d -empty -delete
 
 # What takes a device and gives disks is in the initrd, with all that it needs. Disks that iSCSI leads to are none to install on
-# (agent/node/src/disks.rs).
+# (agent/node/src/storage/disks.rs).
 cd "$root/usr/lib/modules/$version"
 awk -F'[: ]+' 'NR == FNR { want[$1]; next } $1 in want { for (i = 1; i <= NF; i++) if ($i != "") print $i }' \
     "$kept.initrd" modules.dep | LC_ALL=C sort -u >"${root%/*}/initrd.modules"

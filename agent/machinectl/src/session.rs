@@ -165,9 +165,9 @@ impl Session {
             None => command!("name one of them, or say where it is: -n {}=ADDRESS", word),
         };
         Failure {
-            kind: failure.kind,
             message,
             next: Some(next),
+            ..failure
         }
     }
 }

@@ -7,7 +7,7 @@
 //! is known only by another one, that of whoever sends a config.
 
 use machine_config::ClusterSecrets;
-use machine_node::clock;
+use machine_node::host::clock;
 use machine_node::ledger::{Entry, Generation};
 use machine_node::time::now_ms;
 use machine_pki::leaf::Lifetime;

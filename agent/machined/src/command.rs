@@ -2,12 +2,14 @@
 //! with the privileges that its job needs.
 
 use anyhow::{Context, bail};
-use machine_node::release::ReleaseStep;
-use machine_node::reset::ResetStep;
-use machine_node::{
-    backup, hardware_watchdog, kernel_arguments, kubelet_state, release, reset, swap, trial,
-    volumes,
-};
+use machine_node::etcd::backup;
+use machine_node::host::hardware_watchdog;
+use machine_node::kube::kubelet_state;
+use machine_node::provision::reset;
+use machine_node::provision::reset::ResetStep;
+use machine_node::storage::{swap, volumes};
+use machine_node::upgrade::release::ReleaseStep;
+use machine_node::upgrade::{kernel_arguments, release, trial};
 
 use crate::{daemon, no_state, readyz};
 

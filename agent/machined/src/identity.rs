@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use machine_config::{ClusterSecrets, MachineIdentity, Role};
-use machine_node::kubelet::{self, CertificateRequests};
+use machine_node::kube::kubelet::{self, CertificateRequests};
 use machine_node::ledger::{Entry, Ledger};
+use machine_node::network::interfaces;
+use machine_node::pki::{certs, signer};
 use machine_node::time::now_ms;
-use machine_node::{certs, facts, signer};
 use machine_pki::leaf::Lifetime;
 use machine_pki::{AuthorityKind, LeafRequest};
 use machine_plan::observed::Probe;
@@ -171,7 +172,7 @@ impl Basis {
     fn of(entry: &Entry) -> anyhow::Result<Self> {
         let secrets = secrets(entry)?;
         Ok(Self {
-            request: machine_api_leaf(&entry.bundle.config, &facts::addresses()),
+            request: machine_api_leaf(&entry.bundle.config, &interfaces::addresses()),
             authority: secrets.machine_ca.certificate.clone(),
             enrolled: secrets.machine_identity.clone(),
         })

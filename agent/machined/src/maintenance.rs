@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::medium::Medium;
-use machine_node::install::{Installer, medium};
 use machine_node::ledger::Ledger;
-use machine_node::{Tell, boot, facts, sources};
+use machine_node::network::interfaces;
+use machine_node::provision::install::{Installer, medium};
+use machine_node::provision::sources;
+use machine_node::{Tell, boot};
 use machine_pki::Secret;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -158,7 +160,7 @@ fn anchor(of_medium: Option<&Secret>, shown: &Shown) -> anyhow::Result<Anchor> {
         }
     }
     boot::console(&boot::maintenance_banner(
-        &facts::addresses(),
+        &interfaces::addresses(),
         command(),
         None,
     ));
@@ -169,7 +171,8 @@ fn by_code(shown: &Shown) -> Anchor {
     let shown = Arc::clone(shown);
     let show = move |code: &machine_pki::code::EnrolmentCode| {
         let code = Secret::new(code.to_string());
-        let text = boot::maintenance_banner(&facts::addresses(), command(), Some(code.expose()));
+        let text =
+            boot::maintenance_banner(&interfaces::addresses(), command(), Some(code.expose()));
         *shown.lock().unwrap_or_else(PoisonError::into_inner) = Some(code);
         boot::console(&text);
     };
@@ -186,10 +189,10 @@ const ADDRESSES: Duration = Duration::from_secs(2);
 
 /// Says on the console where the machine is whenever that changes: the network is often later than the agent.
 async fn announce(shown: Shown) -> Infallible {
-    let mut told = facts::addresses();
+    let mut told = interfaces::addresses();
     loop {
         tokio::time::sleep(ADDRESSES).await;
-        let now = facts::addresses();
+        let now = interfaces::addresses();
         if now != told && !now.is_empty() {
             let code = shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
             boot::console(&boot::maintenance_banner(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use machine_node::pressure::Pressure;
+use machine_node::host::pressure::Pressure;
 use machine_plan::observed::Probe;
 use machine_plan::rollout::{Rollout, State};
 use prometheus_client::collector::Collector;

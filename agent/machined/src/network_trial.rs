@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use machine_node::boot;
 use machine_node::ledger::{Ledger, Witnesses};
-use machine_node::{boot, reachability};
+use machine_node::network::reachability;
 use machine_plan::judge::{Evidence, Terms, Verdict};
 
 use crate::status::Board;

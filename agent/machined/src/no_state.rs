@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use machine_node::conditions::{Condition, Kind};
-use machine_node::journal::Journal;
-use machine_node::systemd::Systemd;
+use machine_node::host::journal::Journal;
+use machine_node::host::systemd::Systemd;
 use machine_node::{NodeError, boot};
 
 /// What has to be mounted, and by which unit.
@@ -75,7 +75,7 @@ fn missing(place: &str, log: Vec<String>) -> Condition {
     let log = log.iter().skip(skip);
     Condition {
         log: log
-            .map(|line| machine_node::journal::clipped(line, 200))
+            .map(|line| machine_node::host::journal::clipped(line, 200))
             .collect(),
         ..Condition::new(Kind::StateUnreadable, place, message).next(step)
     }

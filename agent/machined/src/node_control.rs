@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use machine_node::host::systemd::Systemd;
 use machine_node::ledger::Ledger;
-use machine_node::systemd::Systemd;
 use machine_plan::desired::ETCD;
 use machine_plan::observed::Probe;
 

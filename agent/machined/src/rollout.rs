@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use machine_config::Role;
 use machine_node::kube::{Kube, KubeClient};
 use machine_node::ledger::{Entry, Ledger};
-use machine_node::rollout::record::{self, RecordError, Stored};
-use machine_node::rollout::{Changing, Kept, Machines};
+use machine_node::upgrade::rollout::record::{self, RecordError, Stored};
+use machine_node::upgrade::rollout::{Changing, Kept, Machines};
 use machine_plan::rollout::{Follower, Phase, Rollout};
 use tokio::task::JoinSet;
 
@@ -96,7 +96,7 @@ impl Rollouts {
     }
 
     fn client(&self, entry: &Entry) -> Result<KubeClient, String> {
-        self.kube.client(&machine_node::access(entry))
+        self.kube.client(&machine_node::kube::access::access(entry))
     }
 
     /// Returns the rollout for status output.

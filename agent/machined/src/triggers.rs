@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use machine_config::Role;
 use machine_node::Node;
+use machine_node::host::systemd::Systemd;
 use machine_node::ledger::{Entry, Ledger};
-use machine_node::systemd::Systemd;
 
 use crate::wake::Wake;
 pub use poll::poll;

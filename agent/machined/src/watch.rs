@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use machine_node::conditions::{Condition, Source};
+use machine_node::host::journal::Journal;
 use machine_node::host::{has_module, has_parameter};
-use machine_node::host_paths::HostPathCheck;
-use machine_node::journal::Journal;
+use machine_node::kube::pods;
 use machine_node::ledger::{Entry, Ledger};
-use machine_node::pods;
+use machine_node::storage::host_paths::HostPathCheck;
 use machine_node::time::now_ms;
 use machine_plan::desired::Desired;
 use machine_plan::observed::{Observed, Probe};
@@ -250,7 +250,7 @@ impl Watch {
             newest: ledger.get(0).ok().map(|e| Accepted::of(&e.generation)),
             authority: authority.map(|facts| (facts.not_before, facts.not_after)),
             raised: self.raised,
-            synchronized: machine_node::clock::synchronized(),
+            synchronized: machine_node::host::clock::synchronized(),
         }
     }
 }

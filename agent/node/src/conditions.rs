@@ -3,7 +3,7 @@
 //! The words are a promise: docs/operations/conditions.md lists them all, with
 //! what each means and what to do, and a test compares the two.
 
-use crate::journal::clipped;
+use crate::host::journal::clipped;
 
 /// The longest text of a condition on the console, in characters.
 const CONSOLE: usize = 300;

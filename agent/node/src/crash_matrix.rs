@@ -15,7 +15,7 @@ mod trials;
 
 use machine_plan::action::Action;
 
-use crate::systemd::tests::bench::Bench;
+use crate::host::systemd::tests::bench::Bench;
 use page::Cell::{self, Green, Rule};
 use page::{API, CLUSTER, ELECTION, LEASE, NOBODY, ONE_STEP, Row, TURN};
 

@@ -1,9 +1,10 @@
 //! This machine's etcd, asked where it serves its health without certificates.
 
+pub mod backup;
 pub mod cluster;
 pub mod data;
 pub mod leadership_backoff;
-pub mod member;
+pub(crate) mod locked_secrets;
 pub mod memory;
 pub mod quorum_history;
 pub mod writes;
@@ -22,6 +23,12 @@ use tokio::net::TcpStream;
 
 /// A copy of its data on its way: parts of a file, and how much is still to come.
 pub type Snapshot = BoxStream<'static, Result<(Vec<u8>, u64), String>>;
+
+/// Where a member serves this machine, whatever its address is.
+pub const LOOPBACK: [std::net::IpAddr; 2] = [
+    std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
+    std::net::IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
+];
 
 /// Its metrics port, on loopback only.
 const PORT: u16 = 2381;
@@ -101,7 +108,7 @@ pub async fn metrics() -> Result<String, String> {
     };
     match answer.split_once("\r\n\r\n") {
         Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
-        _ => Err(crate::journal::clipped(&answer, 300)),
+        _ => Err(crate::host::journal::clipped(&answer, 300)),
     }
 }
 
@@ -126,7 +133,7 @@ fn understood(answer: &str) -> Probe<()> {
         return Probe::Seen(());
     }
     let told = [first, body.trim()].join(" ");
-    Probe::Unreadable(crate::journal::clipped(&told, 300))
+    Probe::Unreadable(crate::host::journal::clipped(&told, 300))
 }
 
 #[cfg(test)]

@@ -7,11 +7,11 @@ use ipnet::IpNet;
 use machine_config::{MachineConfig, Network};
 use machine_plan::address::choose_node_ip;
 use machine_plan::facts::HostFacts;
-use nix::ifaddrs::getifaddrs;
-use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::SockaddrStorage;
 
-use super::{NodeError, stable_address};
+use super::NodeError;
+use crate::host::cmdline;
+use crate::network::interfaces::{interfaces, mtu, nameservers, outward};
+use crate::network::stable_address;
 
 /// The kernel's hostname; empty if it is not text.
 pub fn hostname() -> String {
@@ -79,15 +79,10 @@ pub fn look(config: &MachineConfig) -> HostFacts {
         nameservers: nameservers(),
         seed_network: Network::default(),
         memory: memory(),
-        kernel_arguments: super::kernel_arguments::added(),
-        swap: super::swap::is_on(),
+        kernel_arguments: cmdline::has_config_arguments(),
+        swap: crate::storage::swap::is_on(),
         resolv_conf_stub: true,
     }
-}
-
-fn mtu(interface: &str) -> Option<u32> {
-    let text = std::fs::read_to_string(format!("/sys/class/net/{interface}/mtu"));
-    text.ok()?.trim().parse().ok()
 }
 
 /// All of the machine's memory, in kB.
@@ -95,142 +90,4 @@ pub fn memory() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     total?.trim().strip_suffix(" kB")?.parse().ok()
-}
-
-/// The DNS servers that systemd-resolved asks, those of a link alone left out: a pod is on none.
-pub fn nameservers() -> Vec<IpAddr> {
-    let text = std::fs::read_to_string("/run/systemd/resolve/resolv.conf");
-    nameservers_of(&text.unwrap_or_default())
-}
-
-fn nameservers_of(resolv_conf: &str) -> Vec<IpAddr> {
-    let named = |line: &str| {
-        let mut words = line.split_whitespace();
-        let ip = (words.next() == Some("nameserver")).then(|| words.next());
-        ip.flatten()?.parse::<IpAddr>().ok()
-    };
-    resolv_conf.lines().filter_map(named).collect()
-}
-
-/// The interfaces that default routes lead through, with the best metric, and whether for IPv4.
-fn outward() -> Vec<(String, bool)> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let v4 = outward_v4(&read("/proc/net/route")).map(|name| (name, true));
-    let v6 = outward_v6(&read("/proc/net/ipv6_route")).map(|name| (name, false));
-    v4.into_iter().chain(v6).collect()
-}
-
-// Interface, destination, gateway, flags, two counters, metric, mask.
-fn outward_v4(table: &str) -> Option<String> {
-    let routes = table
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let defaults =
-        routes.filter(|words| words.len() > 7 && words[1] == "00000000" && words[7] == "00000000");
-    let best = defaults.min_by_key(|words| words[6].parse::<u32>().unwrap_or(u32::MAX));
-    best.map(|words| words[0].to_owned())
-}
-
-// Destination, its length, source, its length, next hop, metric, two counters, flags, interface; the last route of
-// the table is the kernel's refusal, on loopback.
-fn outward_v6(table: &str) -> Option<String> {
-    let routes = table
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let defaults = routes.filter(|words| {
-        words.len() > 9
-            && words[0].bytes().all(|b| b == b'0')
-            && words[1] == "00"
-            && words[9] != "lo"
-    });
-    let best = defaults.min_by_key(|words| u32::from_str_radix(words[5], 16).unwrap_or(u32::MAX));
-    best.map(|words| words[9].to_owned())
-}
-
-/// Whether the address that control planes hold by turns is here now.
-pub fn holds_virtual_ip(config: &MachineConfig) -> bool {
-    let wish = config.virtual_ip();
-    wish.is_some_and(|wish| addresses().contains(&wish.address))
-}
-
-/// How interfaces begin that are a pod network's, the built-in one's and others': their addresses are no machine's.
-const OF_PODS: [&str; 11] = [
-    "cali",
-    "cilium",
-    "cni",
-    "flannel",
-    "kube-",
-    "lxc",
-    "nodelocaldns",
-    "tunl",
-    "veth",
-    "vxlan.calico",
-    "wireguard.cali",
-];
-
-/// As in [`look`], in the kernel's order, the pod network's left out.
-pub fn addresses() -> Vec<IpAddr> {
-    interfaces().map(|(_, net)| net.addr()).collect()
-}
-
-fn interfaces() -> impl Iterator<Item = (String, IpNet)> {
-    let all = getifaddrs().into_iter().flatten();
-    all.filter(|a| {
-        a.flags.contains(InterfaceFlags::IFF_UP) && !a.flags.contains(InterfaceFlags::IFF_LOOPBACK)
-    })
-    .filter(|a| {
-        !OF_PODS
-            .iter()
-            .any(|name| a.interface_name.starts_with(name))
-    })
-    .filter_map(|a| {
-        let ip = |address: SockaddrStorage| {
-            let v4 = address.as_sockaddr_in().map(|s| IpAddr::V4(s.ip()));
-            v4.or_else(|| address.as_sockaddr_in6().map(|s| IpAddr::V6(s.ip())))
-        };
-        let address = ip(a.address?)?;
-        let mask = a.netmask.and_then(ip);
-        // One without a mask is alone.
-        let net = mask.and_then(|mask| IpNet::with_netmask(address, mask).ok());
-        Some((a.interface_name, net.unwrap_or_else(|| address.into())))
-    })
-    .filter(|(_, net)| match net.addr() {
-        IpAddr::V4(v4) => !v4.is_link_local(),
-        IpAddr::V6(v6) => !v6.is_unicast_link_local(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{nameservers_of, outward_v4, outward_v6};
-
-    #[test]
-    fn dns_servers_are_those_that_a_pod_can_reach() {
-        let text = "# a comment\nnameserver 10.0.2.3\nnameserver fe80::1%eth0\nnameserver fd00::53\nsearch .\n";
-        let found: Vec<_> = nameservers_of(text)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
-        assert_eq!(found, ["10.0.2.3", "fd00::53"]);
-        assert!(nameservers_of("# No DNS servers known.\nsearch .\n").is_empty());
-    }
-
-    #[test]
-    fn a_default_route_names_its_interface() {
-        let table = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
-                     eth0\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n\
-                     eth2\t00000000\t0101A8C0\t0003\t0\t0\t2048\t00000000\t0\t0\t0\n\
-                     eth1\t00000000\t0101A8C0\t0003\t0\t0\t1024\t00000000\t0\t0\t0\n";
-        assert_eq!(outward_v4(table).as_deref(), Some("eth1"));
-        assert_eq!(outward_v4("Iface\n"), None);
-        let zero = "0".repeat(32);
-        let row = |length: &str, metric: &str, name: &str| {
-            format!("{zero} {length} {zero} 00 {zero} {metric} 00000001 00000000 00000003 {name}\n")
-        };
-        let table = row("40", "00000100", "eth0")
-            + &row("00", "00000400", "eth1")
-            + &row("00", "ffffffff", "lo");
-        assert_eq!(outward_v6(&table).as_deref(), Some("eth1"));
-        assert_eq!(outward_v6(&row("00", "ffffffff", "lo")), None);
-    }
 }

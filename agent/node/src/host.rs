@@ -1,4 +1,16 @@
-//! What this kernel has.
+//! The operating system: systemd, the journal, the running kernel, firmware and the programs that the agent calls.
+
+pub mod clock;
+pub mod cmdline;
+pub mod devices;
+pub(crate) mod firmware;
+pub mod hardware_watchdog;
+pub mod image;
+pub mod journal;
+pub(crate) mod logind;
+pub mod pressure;
+pub(crate) mod programs;
+pub mod systemd;
 
 use std::path::Path;
 

@@ -1,16 +1,24 @@
 //! The cluster's API, as this machine may use it.
 
+pub mod access;
 mod applied;
 mod client;
 mod connector;
+pub(crate) mod cordon;
 mod dns;
+pub(crate) mod drain;
+pub mod endpoint;
 mod error;
 mod kubeconfig;
+pub mod kubelet;
+pub mod kubelet_state;
 pub mod leases;
 mod marks;
 mod objects;
+pub mod pods;
 mod remembered;
 mod resource;
+pub(crate) mod retire;
 pub mod serving;
 mod subnets;
 pub mod tokens;
@@ -264,7 +272,7 @@ fn failing(answer: &str) -> String {
     let hooks = answer.lines().filter_map(|line| line.strip_prefix("[-]"));
     let names: Vec<_> = hooks.filter_map(|hook| hook.split(' ').next()).collect();
     match names.is_empty() {
-        true => crate::journal::clipped(answer, 300),
+        true => crate::host::journal::clipped(answer, 300),
         false => format!("it waits for {}", names.join(", ")),
     }
 }

@@ -409,6 +409,11 @@ impl Ledger {
     }
 }
 
+/// An error's message, followed by its I/O error.
+fn describe(error: &LedgerError) -> String {
+    WriteFailure::of(error).map_or_else(|| error.to_string(), |failure| failure.message)
+}
+
 /// One file of what is remembered; none where it is not there.
 fn read<T: serde::de::DeserializeOwned>(
     directory: &Path,

@@ -105,7 +105,7 @@ pub const ROWS: &[Row] = &[
         boot: SAME,
         taken_out: "no more copies are taken; those that are there stay",
         tests: &[(
-            "agent/node/src/backup/tests.rs",
+            "agent/node/src/etcd/backup/tests.rs",
             "what_fails_is_said_until_it_is_over",
         )],
     },
@@ -132,7 +132,7 @@ pub const ROWS: &[Row] = &[
                 "a_volume_is_known_again_and_takes_nobodys_data_unasked",
             ),
             (
-                "agent/node/src/volumes.rs",
+                "agent/node/src/storage/volumes.rs",
                 "what_is_missing_is_told_while_the_config_wants_it",
             ),
         ],
@@ -160,7 +160,7 @@ pub const ROWS: &[Row] = &[
         taken_out: "stays until the next boot, as `status` says",
         tests: &[
             (
-                "agent/node/src/kernel_arguments.rs",
+                "agent/node/src/upgrade/kernel_arguments.rs",
                 "a_start_is_written_once_and_follows_the_config",
             ),
             ARGUMENTS,
@@ -185,7 +185,7 @@ pub const ROWS: &[Row] = &[
         taken_out: GONE,
         tests: &[
             (
-                "agent/node/src/swap.rs",
+                "agent/node/src/storage/swap.rs",
                 "a_file_is_reserved_whole_and_never_takes_the_last_fifth",
             ),
             WHOLE_PATH,

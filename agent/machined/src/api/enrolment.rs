@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use machine_config::Bundle;
-use machine_node::install::Installer;
 use machine_node::ledger::{Acceptance, Ledger};
-use machine_node::sources::Found;
+use machine_node::provision::install::Installer;
+use machine_node::provision::sources::Found;
 use machined_proto::v1;
 use machined_proto::v1::enrolment_service_server::{EnrolmentService, EnrolmentServiceServer};
 use tokio::net::TcpListener;
@@ -288,7 +288,7 @@ async fn read_first(document: Vec<u8>) -> Result<(String, Bundle), Status> {
     let (text, bundle) = document::read(document).await?;
     document::reachable(&bundle, SystemTime::now())?;
     document::fits_image(
-        machine_node::image::own()
+        machine_node::host::image::own()
             .and_then(|image| machine_plan::minors::Pins::default().misfit(&bundle.config, &image)),
     )?;
     Ok((text, bundle))

@@ -5,8 +5,8 @@ pub(super) mod orders;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use machine_node::backup::folder::Kept;
 use machine_node::etcd::Snapshot;
+use machine_node::etcd::backup::folder::Kept;
 use machine_plan::maintenance_lock;
 use machine_plan::membership::{Member, MemberId, removal_refused};
 use machine_plan::observed::Probe;

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use machine_node::journal::Journal;
+use machine_node::host::journal::Journal;
 use machine_node::ledger::Ledger;
-use machine_node::orders::Orders;
-use machine_node::rollout::Kept;
+use machine_node::node::orders::Orders;
 pub(crate) use machine_node::testing::cluster::*;
+use machine_node::upgrade::rollout::Kept;
 use machine_pki::AnyCertificate;
 use machine_pki::Issued;
 use rustls::ClientConfig;

@@ -2,7 +2,7 @@
 
 use futures_util::{Stream, StreamExt};
 use machine_config::{EtcdRunAs, MachineConfig, Scrubber};
-use machine_node::journal::{Journal, JournalError, Line};
+use machine_node::host::journal::{Journal, JournalError, Line};
 use machine_node::ledger::Ledger;
 use machined_proto::v1;
 use tonic::Status;

@@ -7,7 +7,8 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
-use machine_node::{etcd, pressure};
+use machine_node::etcd;
+use machine_node::host::pressure;
 
 use crate::metrics::{self, FORMAT};
 use crate::status::Board;

@@ -30,9 +30,9 @@ mod validity;
 
 use std::sync::Arc;
 
-use machine_node::journal::Journal;
+use machine_node::host::journal::Journal;
 use machine_node::ledger::Ledger;
-use machine_node::orders::Orders;
+use machine_node::node::orders::Orders;
 use machined_proto::v1;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

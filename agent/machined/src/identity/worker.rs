@@ -6,9 +6,10 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use machine_config::{ClusterSecrets, MachineIdentity};
+use machine_node::durable;
+use machine_node::kube::kubelet;
 use machine_node::ledger::Entry;
-use machine_node::signer::{self, Link};
-use machine_node::{durable, kubelet};
+use machine_node::pki::signer::{self, Link};
 use machine_pki::leaf::Lifetime;
 use machine_pki::{Secret, inspect, is_current, issued_by, key_matches};
 use machined_proto::v1::CertificatePurpose;

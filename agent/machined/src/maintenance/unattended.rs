@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine_config::medium::Medium;
-use machine_node::install::{Installer, Progress, choose, medium};
-use machine_node::{boot, disks, release, sources};
+use machine_node::boot;
+use machine_node::host::image;
+use machine_node::provision::install::{Installer, Progress, choose, medium};
+use machine_node::provision::sources;
+use machine_node::storage::disks;
 use machine_plan::disks::{Disk, Holds};
 use machine_plan::renewal;
 
@@ -66,7 +69,7 @@ async fn once(
         && let Some(disk) = renewal::installed(&disks).map_err(anyhow::Error::msg)?
     {
         let history = Installer::slot_history(disk).await;
-        let due = renewal::due(disk, history, release::running(), operators.downgrade);
+        let due = renewal::due(disk, history, image::os_version(), operators.downgrade);
         if due.map_err(anyhow::Error::msg)? {
             installer.renew(Path::new(&disk.path)).await?;
             return Ok(Next::Nothing);

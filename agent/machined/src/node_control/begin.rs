@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use machine_config::MachineConfig;
 use machine_node::etcd::cluster::EtcdClient;
-use machine_node::{endpoint, files};
+use machine_node::files;
+use machine_node::kube::endpoint;
 use machine_plan::observed::Probe;
 use machine_plan::order::EtcdVerb;
 

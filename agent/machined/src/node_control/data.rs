@@ -3,8 +3,8 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_config::EncryptionKeys;
-use machine_node::backup::folder::{Folder, Kept};
 use machine_node::etcd::Snapshot;
+use machine_node::etcd::backup::folder::{Folder, Kept};
 use machine_node::etcd::cluster::EtcdClient;
 use machine_node::etcd::data::Data;
 use machine_node::files;

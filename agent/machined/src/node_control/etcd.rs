@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use machine_config::EtcdRunAs;
+use machine_node::etcd::LOOPBACK;
 use machine_node::etcd::cluster::{self, EtcdClient, MembersReport};
 use machine_node::etcd::data::Data;
-use machine_node::etcd::member::HOME;
+use machine_node::kube::endpoint;
 use machine_node::kube::{ClusterAccess, Kube};
 use machine_node::time::now_ms;
-use machine_node::{endpoint, facts, files};
+use machine_node::{facts, files};
 use machine_plan::desired::ETCD;
 use machine_plan::etcd_health::EtcdSeen;
 use machine_plan::maintenance_lock::{
@@ -201,7 +202,7 @@ impl NodeControl {
 
     fn home(&self) -> BTreeSet<IpAddr> {
         let own = self.own_member().map(|(own, _)| own);
-        own.into_iter().chain(HOME).collect()
+        own.into_iter().chain(LOOPBACK).collect()
     }
 
     /// Takes out a member that may have led until a moment ago.
@@ -277,7 +278,9 @@ impl NodeControl {
         // nobody.
         let endpoint_answers = match &entry.bundle.secrets {
             Some(secrets) if etcd.members.is_empty() && config.role().has_node() => {
-                let own = Kube::default().ready(&machine_node::access(&entry)).await;
+                let own = Kube::default()
+                    .ready(&machine_node::kube::access::access(&entry))
+                    .await;
                 own == Probe::Absent && endpoint::answers(config, secrets).await
             }
             _ => false,

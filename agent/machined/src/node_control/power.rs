@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_node::ledger::Witnesses;
-use machine_node::{DrainPreview, Node, reachability};
+use machine_node::network::reachability;
+use machine_node::{DrainPreview, Node};
 use machine_plan::maintenance_lock::{MaintenanceLock, Purpose};
 
 use super::NodeControl;

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use machine_config::MachineConfig;
 use machine_node::kube::Kube;
-use machine_node::reset;
+use machine_node::provision::reset;
 use machine_plan::reset::Storage;
 
 use super::NodeControl;
@@ -22,7 +22,7 @@ impl Resets for NodeControl {
                 .current()
                 .filter(|entry| entry.bundle.config.role().is_control_plane());
             let entry = entry.ok_or("only a control plane deletes nodes")?;
-            let client = Kube::default().client(&machine_node::access(&entry))?;
+            let client = Kube::default().client(&machine_node::kube::access::access(&entry))?;
             reset::node::delete(&client, &name, &order).await
         }
         .boxed()

@@ -24,7 +24,7 @@ impl NodeControl {
         let entry = self.ledger.current();
         let entry = entry.ok_or_else(|| fail("there is no config".to_owned()))?;
         Kube::default()
-            .client(&machine_node::access(&entry))
+            .client(&machine_node::kube::access::access(&entry))
             .map_err(fail)
     }
 }

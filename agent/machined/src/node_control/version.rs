@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
-use machine_node::release::{self, Progress, System};
-use machine_node::systemd::Systemd;
-use machine_node::trial;
+use machine_node::host::systemd::Systemd;
+use machine_node::upgrade::release::{self, Progress, System};
+use machine_node::upgrade::trial;
 use machine_plan::trial::Works;
 
 use super::NodeControl;
@@ -91,7 +91,9 @@ impl Versions for NodeControl {
         .boxed()
     }
 
-    fn write_release(&self) -> BoxStream<'static, Result<machine_node::release::Progress, String>> {
+    fn write_release(
+        &self,
+    ) -> BoxStream<'static, Result<machine_node::upgrade::release::Progress, String>> {
         write(self.systemd.clone())
     }
 }

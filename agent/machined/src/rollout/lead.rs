@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use machine_node::kube::KubeClient;
-use machine_node::rollout::record::{self, RecordError};
-use machine_node::rollout::{Kept, Machines, Release, cluster};
 use machine_node::time::now_ms;
+use machine_node::upgrade::rollout::record::{self, RecordError};
+use machine_node::upgrade::rollout::{Kept, Machines, Release, cluster};
 use machine_plan::minors::Raise;
 use machine_plan::rollout::{Answer, Effect, Listing, Machine, Rollout, Seen, Step, step};
 use tokio::time::timeout;
@@ -84,7 +84,7 @@ impl Term {
         let (release, now) = (rollouts.kept.open(&before.digest), Instant::now());
         let mut seen = Seen {
             now: now_ms() / 1000,
-            clock_unconfirmed: !machine_node::clock::synchronized(),
+            clock_unconfirmed: !machine_node::host::clock::synchronized(),
             passed: self.looked.map_or(Duration::ZERO, |looked| now - looked),
             listing: listing.ok().flatten(),
             answers: self.answers.clone(),

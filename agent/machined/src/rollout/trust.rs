@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use machine_node::kube::KubeClient;
 use machine_node::ledger::Entry;
-use machine_node::rollout::record::Stored;
-use machine_node::rollout::{Machines, cluster};
-use machine_node::trial;
+use machine_node::upgrade::rollout::record::Stored;
+use machine_node::upgrade::rollout::{Machines, cluster};
+use machine_node::upgrade::trial;
 use machine_plan::rollout::{Phase, Rollout, SEALED_ROLLOUTS, Trust, TrustCheck};
 
 /// The control planes are asked at most this often, because listing all nodes is expensive.

@@ -6,7 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 
-use machine_node::{disk_space, etcd, facts, routes};
+use machine_node::etcd;
+use machine_node::network::interfaces;
+use machine_node::network::routes;
+use machine_node::storage::disk_space;
 use machine_plan::observed::{Probe, Route};
 use machine_plan::render::ETCD_ARGUMENTS;
 
@@ -51,8 +54,8 @@ async fn read(before: &Polled) -> Polled {
         short.map(|_| place)
     });
     let full = full.collect();
-    let addresses = facts::addresses().into_iter().collect();
-    let nameservers = facts::nameservers();
+    let addresses = interfaces::addresses().into_iter().collect();
+    let nameservers = interfaces::nameservers();
     let routes = routes::look().await.seen().cloned().unwrap_or_default();
     let routes = routes.into_iter().collect();
     if !ETCD.iter().any(|path| Path::new(path).exists()) {

@@ -1,6 +1,6 @@
 //! Which of a log's last lines say why its program ended.
 
-use machine_node::journal::clipped;
+use machine_node::host::journal::clipped;
 
 /// Lines of a quotation.
 const LINES: usize = 5;

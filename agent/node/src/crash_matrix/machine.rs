@@ -15,12 +15,13 @@ use machine_plan::verdict::Verdict;
 use nix::sched::{CloneFlags, unshare};
 
 use super::disk::{self, Tree};
+use crate::host::systemd::tests::bench::{Behaviour, Bench};
 use crate::ledger::{Entry, Ledger};
-use crate::orders::Orders;
-use crate::systemd::tests::bench::{Behaviour, Bench};
+use crate::network::routes;
+use crate::node::orders::Orders;
 use crate::testing::cluster;
 use crate::testing::kubernetes_version;
-use crate::{Node, facts, routes};
+use crate::{Node, facts};
 
 /// Where the agent's state is.
 pub(super) const STATE: &str = "/var/lib/machined";

@@ -10,7 +10,7 @@ use machine_plan::stages::Stage;
 use super::disk::{self, Tree};
 use super::machine::{self, Agent, STATE};
 use crate::durable::steps;
-use crate::systemd::tests::bench::{Behaviour, Bench};
+use crate::host::systemd::tests::bench::{Behaviour, Bench};
 use crate::testing::cluster;
 
 const UNITS: [&str; 4] = [

@@ -125,7 +125,7 @@ pub(super) const LINK: &Why = &Why {
 
 pub(super) const LINKS: &[Test] = &[
     test(
-        "agent/node/src/links.rs",
+        "agent/node/src/network/links.rs",
         "an_interface_that_was_made_goes_and_may_be_gone_already",
     ),
     test(
@@ -150,7 +150,7 @@ pub(super) const WHOLE: &Why = &Why {
 
 pub(super) const BACKUPS: &[Test] = &[
     test(
-        "agent/node/src/backup/tests.rs",
+        "agent/node/src/etcd/backup/tests.rs",
         "what_was_cut_short_is_no_copy",
     ),
     test(
@@ -190,7 +190,7 @@ pub(super) const DRAINS: &[Test] = &[
         "pods_leave_before_processors_are_given_out_anew",
     ),
     test(
-        "agent/node/src/drain/tests.rs",
+        "agent/node/src/kube/drain/tests.rs",
         "pods_are_evicted_until_none_is_left",
     ),
 ];
@@ -201,7 +201,7 @@ pub(super) const SERVING: &[Test] = &[test(
 )];
 
 pub(super) const RELOADS: &[Test] = &[test(
-    "agent/node/src/systemd/tests/scenarios.rs",
+    "agent/node/src/host/systemd/tests/scenarios.rs",
     "changed_unit_files_count_after_one_reload",
 )];
 pub(super) const OBJECTS: &[Test] = &[real("objects")];
@@ -263,11 +263,11 @@ Two crashes in a row are tried only by chance, in the tests that kill at random.
 ";
 
 const STARTS: Test = test(
-    "agent/node/src/boot_loader.rs",
+    "agent/node/src/upgrade/boot_loader.rs",
     "whenever_the_power_goes_one_whole_system_starts",
 );
 const TWICE: Test = test(
-    "agent/node/src/boot_loader.rs",
+    "agent/node/src/upgrade/boot_loader.rs",
     "one_that_is_there_by_two_names_is_written_anew",
 );
 
@@ -298,11 +298,11 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "the next start wipes all again, and nothing is mounted before",
         &[
             test(
-                "agent/node/src/reset/wipe/tests.rs",
+                "agent/node/src/provision/reset/wipe/tests.rs",
                 "whenever_the_power_goes_the_next_start_wipes_all_before_anything_is_mounted",
             ),
             test(
-                "agent/node/src/release/write.rs",
+                "agent/node/src/upgrade/release/write.rs",
                 "a_reset_leaves_one_entry_without_arguments_wherever_it_is_cut_short",
             ),
         ],
@@ -311,7 +311,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "renew by a medium",
         "the old system starts, or the new one, or the medium, which begins anew; the disk is never free",
         &[test(
-            "agent/node/src/install/tests.rs",
+            "agent/node/src/provision/install/tests.rs",
             "a_renewal_that_is_cut_short_begins_anew_and_touches_no_data",
         )],
     ),
@@ -319,7 +319,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "put a release beside the running system",
         "the running one starts, by an image that is whole",
         &[test(
-            "agent/node/src/release/write.rs",
+            "agent/node/src/upgrade/release/write.rs",
             "whenever_the_power_goes_the_running_system_starts",
         )],
     ),
@@ -342,7 +342,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "keep a rollout's release for other machines",
         "killed: one whole release is there or none, and the next run receives it anew",
         &[test(
-            "agent/node/src/rollout/kept.rs",
+            "agent/node/src/upgrade/rollout/kept.rs",
             "whoever_is_ended_while_it_is_replaced_leaves_a_whole_release_or_none",
         )],
     ),
@@ -358,7 +358,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         "start with other kernel arguments",
         "the next run completes it",
         &[test(
-            "agent/node/src/kernel_arguments.rs",
+            "agent/node/src/upgrade/kernel_arguments.rs",
             "whoever_is_ended_in_the_middle_is_completed_by_the_next_run",
         )],
     ),

@@ -11,11 +11,12 @@ use serde_json::json;
 
 use super::{disk, kind, machine, proven, scenes, trials};
 use crate::durable::steps;
+use crate::files;
+use crate::host::systemd::tests::bench::Bench;
+use crate::kube::drain;
 use crate::kube::{Patch, node_path};
-use crate::systemd::tests::bench::Bench;
 use crate::testing::Scratch;
 use crate::testing::control_plane::{ControlPlane, printed};
-use crate::{drain, files};
 
 const NODE: &str = "cp1";
 

@@ -12,7 +12,7 @@ use super::machine::{Agent, Moment, Outside, STATE, fail, units};
 use super::scenes::Scene;
 use super::{Proven, kind};
 use crate::durable::steps;
-use crate::systemd::tests::bench::Bench;
+use crate::host::systemd::tests::bench::Bench;
 use crate::testing::cluster;
 
 /// How a trial ended.

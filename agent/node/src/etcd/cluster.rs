@@ -32,7 +32,7 @@ use machine_plan::order::EtcdOrder;
 use tonic::Code;
 
 use crate::NodeError;
-use crate::journal::clipped;
+use crate::host::journal::clipped;
 use crate::kube::host_and_port;
 use crate::ledger::Ledger;
 use backup::recorded;

@@ -209,7 +209,7 @@ impl NodeObject {
             ready: ready.is_some_and(|c| c.status == "True"),
             silent: ready.is_some_and(|c| c.status == "Unknown"),
             ready_message: message.unwrap_or_else(|| "no Ready condition yet".to_owned()),
-            cordoned_here: crate::drain::cordoned_here(&self.metadata.annotations),
+            cordoned_here: super::cordon::cordoned_here(&self.metadata.annotations),
             dns: Probe::Absent,
             pod_cidrs: self.pod_cidrs(),
             registered: self.metadata.created(),

@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 use super::objects::{List, Metadata, ObjectCondition};
 use super::watched::Watched;
 use super::{ClusterAccess, Error, Kube, KubeClient, Patch, escaped};
-use crate::ledger::Entry;
-use crate::{Node, NodeError};
+use crate::NodeError;
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
@@ -154,21 +153,6 @@ impl Kube {
             _ => {}
         }
         Ok(())
-    }
-}
-
-impl Node {
-    /// News of requests, on a control plane, until the API server ends the watch.
-    pub async fn serving(&self, entry: &Entry) -> Result<impl Stream<Item = ()> + use<>, String> {
-        self.kube.serving_changes(&self.access(entry)).await
-    }
-
-    pub(crate) async fn execute_serving(
-        &self,
-        entry: &Entry,
-        action: &Action,
-    ) -> Result<(), NodeError> {
-        self.kube.decide(&self.access(entry), action).await
     }
 }
 

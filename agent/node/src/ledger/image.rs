@@ -27,7 +27,7 @@ pub(super) fn read(directory: &Path) -> (Pins, Option<String>) {
         match super::read_known(directory, file, (VERSION, |stored: &Stored| stored.version)) {
             Ok(Some(stored)) => return (stored.pins, None),
             Ok(None) => {}
-            Err(error) => wrong = Some(super::told(&error)),
+            Err(error) => wrong = Some(super::describe(&error)),
         }
     }
     (Pins::default(), wrong)
@@ -97,7 +97,7 @@ impl Ledger {
         }
         self.watched(super::write(&self.directory, FILES[0], &stored))?;
         if let Err(error) = super::write(&self.directory, FILES[1], &stored) {
-            tracing::warn!("{}", super::told(&error));
+            tracing::warn!("{}", super::describe(&error));
         }
         (inner.pins, inner.copy_is_behind) = (stored.pins, false);
         inner.run_on(self.image.as_ref());

@@ -2,8 +2,8 @@
 
 use machine_plan::backup::name;
 
-use crate::backup::folder::{Folder, Kept};
 use crate::durable;
+use crate::etcd::backup::folder::{Folder, Kept};
 
 pub fn kept(taken: i64) -> Kept {
     Kept {

@@ -19,9 +19,10 @@ use serde_json::Value;
 
 use super::external_etcd::ExternalEtcd;
 use super::{Process, Scratch, free_port};
+use crate::files;
 use crate::kube::{ClusterAccess, Kube};
+use crate::pki::certs;
 use crate::testing::cluster;
-use crate::{certs, files};
 
 /// For a start on a busy machine without much of it to itself.
 const START: Duration = Duration::from_secs(180);

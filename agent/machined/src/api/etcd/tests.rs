@@ -1,4 +1,4 @@
-use machine_node::backup::folder::Folder;
+use machine_node::etcd::backup::folder::Folder;
 use machine_node::ledger::Acceptance;
 use machine_node::testing::Scratch;
 use machine_node::testing::backups::{kept, put};

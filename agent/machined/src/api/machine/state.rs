@@ -2,9 +2,11 @@
 
 use machine_config::MachineConfig;
 use machine_node::conditions::Kind;
+use machine_node::host::cmdline;
+use machine_node::host::image;
 use machine_node::ledger::{Generation, State};
 use machine_node::time::now_ms;
-use machine_node::{boot, facts, kernel_arguments, release};
+use machine_node::{boot, facts};
 use machine_plan::machine_order::MachineVerb;
 use machine_plan::rollout::{EXTENDED_GATES, SEALED_ROLLOUTS};
 use machine_plan::until_boot::{Booted, UntilBoot, until_boot};
@@ -31,7 +33,7 @@ impl Machine {
             os: os_name(),
             kernel: first_line("/proc/sys/kernel/osrelease"),
             boot_id: boot::boot_id(),
-            system_version: release::running().to_string(),
+            system_version: image::os_version().to_string(),
         }
     }
 
@@ -100,7 +102,7 @@ impl Machine {
         let earlier = ledger.earlier();
         let earlier = earlier.iter().filter(|one| one.this_boot);
         let earlier: Vec<_> = earlier.map(|one| &one.entry.bundle.config).collect();
-        let arguments = kernel_arguments::running();
+        let arguments = cmdline::config_arguments();
         let booted = Booted {
             arguments: &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
             memory: facts::memory(),

@@ -97,7 +97,7 @@ impl Machine {
         if name == AGENT {
             let board = Arc::clone(&self.parts.board);
             tokio::spawn(async move {
-                tokio::time::sleep(machine_node::orders::ANSWER_FIRST).await;
+                tokio::time::sleep(machine_node::node::orders::ANSWER_FIRST).await;
                 if let Err(why) = control.restart(name).await {
                     board.emit("order", "restart", format!("restart failed: {why}"));
                 }

@@ -1,8 +1,8 @@
-//! Another version of this system: received and judged here, written by what systemd starts for that (`node/release.rs`).
+//! Another version of this system: received and judged here, written by what systemd starts for that (`machine_node::upgrade::release`).
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
-use machine_node::release::{self, System};
+use machine_node::upgrade::release::{self, System};
 use machine_pki::{PublicKeys, Signed};
 use machine_plan::machine_order::MachineVerb;
 use machine_plan::minors::Has;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use machine_config::KubernetesVersion;
-use machine_node::release::System;
 use machine_node::testing::cluster::enrolled;
+use machine_node::upgrade::release::System;
 use machine_plan::minors::{Has, Image};
 
 use super::*;

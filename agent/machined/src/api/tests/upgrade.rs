@@ -2,7 +2,7 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use data_encoding::BASE64;
-use machine_node::release::System;
+use machine_node::upgrade::release::System;
 use machined_proto::v1::prepare_upgrade_request::Part;
 
 use super::*;

@@ -17,7 +17,7 @@ mod real {
 
     use crate::etcd::data::Data;
     use crate::files;
-    use crate::systemd::tests::bench::Bench;
+    use crate::host::systemd::tests::bench::Bench;
     use crate::testing::cluster;
     use crate::testing::control_plane::{Ports, arguments, below, etcd_program, place};
     use crate::testing::{Scratch, within};

@@ -18,7 +18,7 @@ use machine_plan::render::{BOOTSTRAP_KUBECONFIG, NodeChange};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::endpoint;
+use crate::kube::endpoint;
 use crate::kube::{Connector, Error, KubeClient};
 use crate::testing::control_plane::{ControlPlane, printed};
 use crate::testing::external_etcd::{ExternalEtcd, etcdctl};

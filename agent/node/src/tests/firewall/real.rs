@@ -229,7 +229,9 @@ fn pods_see_each_others_addresses_and_everybody_else_sees_the_nodes() {
             .enable_all()
             .build()
             .unwrap();
-        runtime.block_on(crate::routes::set(&ways, &[])).unwrap();
+        runtime
+            .block_on(crate::network::routes::set(&ways, &[]))
+            .unwrap();
     });
     // To ask for a neighbour on a pod's behalf a card needs its link-local address, which the kernel first
     // makes sure that nobody else has.

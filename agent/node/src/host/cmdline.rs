@@ -1,0 +1,20 @@
+//! The command line of the running kernel.
+
+use machine_plan::starts::MARK;
+
+/// Whether the kernel was started with arguments from the config.
+pub fn has_config_arguments() -> bool {
+    read().split_whitespace().any(|word| word == MARK)
+}
+
+/// The arguments from the config. They come last, after a marker.
+pub fn config_arguments() -> Vec<String> {
+    let running = read();
+    let words = running.split_whitespace().skip_while(|word| *word != MARK);
+    words.skip(1).map(str::to_owned).collect()
+}
+
+/// The whole command line.
+pub fn read() -> String {
+    std::fs::read_to_string("/proc/cmdline").unwrap_or_default()
+}

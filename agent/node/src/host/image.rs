@@ -1,0 +1,46 @@
+//! The versions in an OS image: its own, and those of Kubernetes and etcd.
+
+use std::path::Path;
+use std::str::FromStr;
+
+use machine_config::KubernetesVersion;
+use machine_plan::minors::Image;
+use machine_plan::release::Version;
+
+/// This system's, where it says so. It is another one only after a boot.
+pub fn own() -> Option<Image> {
+    of(Path::new("/usr"))
+}
+
+/// That of a `/usr`. Images with one minor of each may name their Kubernetes alone.
+pub(crate) fn of(usr: &Path) -> Option<Image> {
+    let read = |path| std::fs::read_to_string(usr.join(path)).ok();
+    let alone = || {
+        read("lib/kubernetes/version")?
+            .trim()
+            .parse::<KubernetesVersion>()
+            .ok()
+            .map(Image::from)
+    };
+    read("lib/os-release")
+        .and_then(|text| Image::read(&text))
+        .or_else(alone)
+}
+
+/// The OS version that is running.
+pub fn os_version() -> Version {
+    setting(&os_release(), "IMAGE_VERSION")
+}
+
+pub(crate) fn os_release() -> String {
+    std::fs::read_to_string("/usr/lib/os-release").unwrap_or_default()
+}
+
+/// Returns a value from os-release, or the default if an older image lacks it.
+pub(crate) fn setting<T: FromStr + Default>(os_release: &str, name: &str) -> T {
+    let mut lines = os_release.lines();
+    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    value
+        .and_then(|value| value.trim_matches('"').parse().ok())
+        .unwrap_or_default()
+}

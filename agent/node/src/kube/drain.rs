@@ -1,0 +1,222 @@
+//! Drains this machine's node through the Kubernetes API. The rules are in `machine_plan::drain`.
+
+mod pods;
+mod volumes;
+
+use std::time::Duration;
+
+use machine_plan::drain::{self as rules, DrainLimits, Drainer, OnApiError};
+use machine_plan::observed::Drain;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::NodeError;
+use crate::boot;
+use crate::kube::cordon::MARK;
+use crate::kube::{Error, KubeClient, List, NODES, NodeObject, Patch, eviction_version, node_path};
+
+/// Between looks at who is still there: evictions that a disruption budget
+/// holds back are asked for again.
+const EVICTION_RETRY: Duration = Duration::from_secs(1);
+
+/// The longest that one pass may take.
+const PASS: Duration = Duration::from_secs(60);
+
+const ONLY_NODE: &str = "there is no other node to take the pods";
+
+/// Takes back what [`drain`] did to the node.
+pub async fn uncordon(client: Result<KubeClient, String>, name: &str) -> Result<(), NodeError> {
+    let fail = |why: String| NodeError::Kube {
+        operation: "uncordon",
+        object: format!("node {name}"),
+        why,
+    };
+    let client = client.map_err(fail)?;
+    let patch = json!({
+        "metadata": { "annotations": { MARK: null } },
+        "spec": { "unschedulable": null },
+    });
+    let patched = client.patch(&node_path(name), Patch::Merge, &patch).await;
+    patched.map_err(|e| fail(e.to_string()))
+}
+
+/// Runs a whole drain, and returns when the drain is over.
+pub async fn drain(
+    client: Result<KubeClient, String>,
+    name: &str,
+    limits: DrainLimits,
+    report: &(impl Fn(String) + Sync),
+) {
+    let mut drain = Draining::new(limits);
+    loop {
+        drain.pass(&client, name, report).await;
+        if drain.seen.is_over() {
+            return;
+        }
+        tokio::time::sleep(EVICTION_RETRY).await;
+    }
+}
+
+/// Describes what a drain would do to the node's pods, without changing anything.
+pub async fn preview(
+    client: &KubeClient,
+    name: &str,
+    max_grace: Duration,
+) -> Result<DrainPreview, String> {
+    let nodes = list_nodes(client).await.map_err(|e| e.to_string())?;
+    if let Err(reason) = drainable(&nodes, name) {
+        return Ok(DrainPreview {
+            pods: Vec::new(),
+            warnings: vec![format!("the node is not drained: {reason}")],
+        });
+    }
+    let pods = pods::list(client, name).await.map_err(|e| e.to_string())?;
+    let pods: Vec<_> = pods.iter().map(pods::DrainPod::facts).collect();
+    let evicted = pods.iter().filter(|pod| pod.is_evicted());
+    Ok(DrainPreview {
+        pods: evicted.map(|pod| pod.id.to_string()).collect(),
+        warnings: rules::warnings(&pods, max_grace),
+    })
+}
+
+/// The result of a dry run.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DrainPreview {
+    /// The pods that would be evicted, as `namespace/name`.
+    pub pods: Vec<String>,
+    /// What those pods would lose.
+    pub warnings: Vec<String>,
+}
+
+/// A drain, from one pass to the next.
+#[derive(Clone)]
+pub struct Draining {
+    pub seen: Drain,
+    limits: DrainLimits,
+    drainer: Drainer,
+    began: Instant,
+    /// The API version of evictions. It is set once the node is cordoned.
+    version: Option<String>,
+}
+
+/// Why a pass ended early.
+#[derive(Debug)]
+enum Interrupted {
+    NothingToDrain(String),
+    ApiError(String),
+}
+
+impl From<Error> for Interrupted {
+    fn from(error: Error) -> Self {
+        Self::ApiError(error.to_string())
+    }
+}
+
+impl Draining {
+    pub fn new(limits: DrainLimits) -> Self {
+        Self {
+            seen: Drain::default(),
+            limits,
+            drainer: Drainer::new(limits),
+            began: Instant::now(),
+            version: None,
+        }
+    }
+
+    /// Requests each pending eviction once, updates `seen`, and reports new events.
+    pub async fn pass(
+        &mut self,
+        client: &Result<KubeClient, String>,
+        name: &str,
+        report: &(impl Fn(String) + Sync),
+    ) {
+        let started = self.began.elapsed();
+        let timeout = self
+            .limits
+            .hard_limit()
+            .map_or(PASS, |limit| limit.min(PASS));
+        let result = tokio::time::timeout(timeout, self.evict(client, name)).await;
+        let unanswered = |_| {
+            Err(Interrupted::ApiError(
+                "the API server did not answer".to_owned(),
+            ))
+        };
+        let now = self.began.elapsed();
+        self.seen = match result.unwrap_or_else(unanswered) {
+            Ok(()) => self.drainer.finish_pass(Ok(()), started, now),
+            Err(Interrupted::ApiError(error)) => self.drainer.finish_pass(Err(error), started, now),
+            Err(Interrupted::NothingToDrain(reason)) => self.drainer.skip(&reason, now),
+        };
+        self.drainer.take_events().into_iter().for_each(report);
+    }
+
+    async fn evict(
+        &mut self,
+        client: &Result<KubeClient, String>,
+        name: &str,
+    ) -> Result<(), Interrupted> {
+        let client = client
+            .as_ref()
+            .map_err(|error| Interrupted::ApiError(error.clone()))?;
+        let version = match &self.version {
+            Some(version) => version,
+            None => {
+                cordon(client, name, self.limits.on_api_error).await?;
+                self.version.insert(eviction_version(client).await?)
+            }
+        };
+        let on_node = pods::list(client, name).await?;
+        let facts: Vec<_> = on_node.iter().map(pods::DrainPod::facts).collect();
+        for pod in self.drainer.listed(&facts, self.began.elapsed()) {
+            let result = pods::evict(client, &pod, version).await;
+            let result = result.map_err(|error| error.to_string());
+            self.drainer.evicted(&pod, result, self.began.elapsed());
+        }
+        if self.drainer.pods_are_done(self.began.elapsed()) {
+            let volumes = volumes::unused(client, name, &on_node).await?;
+            self.drainer.volumes_left(volumes, self.began.elapsed());
+        }
+        Ok(())
+    }
+}
+
+async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, Error> {
+    Ok(client.get::<List<NodeObject>>(NODES).await?.items())
+}
+
+/// Returns this machine's node, or the reason why it is not drained.
+fn drainable<'a>(nodes: &'a [NodeObject], name: &str) -> Result<&'a NodeObject, String> {
+    match nodes.iter().find(|node| node.metadata.name == name) {
+        None => Err(format!("there is no node {name}")),
+        // Any other node counts, even one that takes no pods now: disruption budgets matter most in that case.
+        Some(_) if nodes.len() == 1 => Err(ONLY_NODE.to_owned()),
+        Some(node) => Ok(node),
+    }
+}
+
+async fn cordon(
+    client: &KubeClient,
+    name: &str,
+    on_api_error: OnApiError,
+) -> Result<(), Interrupted> {
+    let nodes = list_nodes(client).await?;
+    let node = drainable(&nodes, name).map_err(|reason| {
+        // A rollout does not restart a machine whose Node object is missing.
+        if on_api_error == OnApiError::Hold && reason != ONLY_NODE {
+            Interrupted::ApiError(reason)
+        } else {
+            Interrupted::NothingToDrain(reason)
+        }
+    })?;
+    if node.spec.unschedulable {
+        return Ok(());
+    }
+    let patch = json!({
+        "metadata": { "annotations": { MARK: boot::run_id() } },
+        "spec": { "unschedulable": true },
+    });
+    Ok(client.patch(&node_path(name), Patch::Merge, &patch).await?)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! See `just adapters`.
+
+mod like_kubectl;
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::super::{DrainLimits, Draining, cordon, drain, node_path, uncordon};
+use super::DEFAULT;
+use crate::kube::cordon::cordoned_here;
+use crate::kube::{Error, KubeClient, NODES, NodeObject, Patch, Pod};
+use crate::testing::control_plane::{ControlPlane, printed};
+
+/// A node that takes pods. Without a controller manager nobody else takes the taint away that every new
+/// one gets.
+async fn node(client: &KubeClient, name: &str) {
+    let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } });
+    client.post(NODES, &node).await.unwrap();
+    let path = node_path(name);
+    let untainted = json!({ "spec": { "taints": null } });
+    client.patch(&path, Patch::Merge, &untainted).await.unwrap();
+    let ready = json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } });
+    let status = format!("{path}/status");
+    client.patch(&status, Patch::Merge, &ready).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_pod_is_evicted_and_its_budget_is_respected() {
+    let cluster = ControlPlane::start().await;
+    let client = cluster.kube.client(&cluster.access).unwrap();
+    for name in ["cp1", "w1"] {
+        node(&client, name).await;
+    }
+    let account = json!({ "apiVersion": "v1", "kind": "ServiceAccount",
+        "metadata": { "name": "default", "namespace": "default" } });
+    let pod = |name: &str| {
+        json!({ "apiVersion": "v1", "kind": "Pod",
+            "metadata": { "name": name, "namespace": "default", "labels": { "is": name } },
+            "spec": {
+                "nodeName": "cp1", "terminationGracePeriodSeconds": 0,
+                "automountServiceAccountToken": false,
+                "containers": [{ "name": "main", "image": "none" }],
+            },
+        })
+    };
+    let budget = |name: &str, least: u32, of: &str| {
+        json!({ "apiVersion": "policy/v1", "kind": "PodDisruptionBudget",
+            "metadata": { "name": name, "namespace": "default" },
+            "spec": { "minAvailable": least, "selector": { "matchLabels": { "is": of } } },
+        })
+    };
+    // Of two budgets the API server says that it fails as the result of what it has "created".
+    let (held, one, two) = (
+        budget("held", 1, "held"),
+        budget("one", 0, "both"),
+        budget("two", 0, "both"),
+    );
+    let items = json!([
+        account,
+        pod("both"),
+        pod("free"),
+        pod("held"),
+        held,
+        one,
+        two
+    ]);
+    let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
+    printed(cluster.kubectl(&["create", "-f", "-"], &list.to_string()));
+    // A pod that does not run yet may go whatever its budget says.
+    for name in ["both", "free", "held"] {
+        let path = format!("/api/v1/namespaces/default/pods/{name}/status");
+        let runs = json!({ "status": { "phase": "Running" } });
+        client.patch(&path, Patch::Merge, &runs).await.unwrap();
+    }
+
+    let told = Mutex::new(Vec::new());
+    let tell = |message| told.lock().unwrap().push(message);
+    let mut once = Draining::new(DEFAULT);
+    once.pass(&Ok(client.clone()), "cp1", &|_| {}).await;
+    let why = once.seen.held.concat();
+    assert!(
+        why.contains("default/held") && why.contains("disruption budget held"),
+        "{why}"
+    );
+    let limits = DrainLimits {
+        drain: Duration::from_secs(10),
+        ..DrainLimits::BEFORE_KUBELET_RESTART
+    };
+    drain(Ok(client.clone()), "cp1", limits, &tell).await;
+    let said: Vec<String> = told.into_inner().unwrap();
+    for (line, pod) in [(2, "both"), (3, "held")] {
+        let refused = format!("cannot evict default/{pod}: ");
+        assert!(said[line].starts_with(&refused), "{said:?}");
+    }
+    let last = said.last().unwrap();
+    assert!(
+        last.ends_with("pods still on the node: default/both, default/held"),
+        "{last}"
+    );
+    let gone = client.get::<Pod>("/api/v1/namespaces/default/pods/free");
+    let Err(Error::Refused { code: 404, .. }) = gone.await else {
+        panic!("the pod that may leave is still there: {said:?}")
+    };
+    // A person's cordon is not this machine's to take back.
+    let by_hand = json!({ "spec": { "unschedulable": true } });
+    let patched = client.patch(&node_path("w1"), Patch::Merge, &by_hand).await;
+    patched.unwrap();
+    cordon(&client, "w1", DEFAULT.on_api_error).await.unwrap();
+    let seen = async |name| {
+        let node = client.get::<NodeObject>(&node_path(name)).await.unwrap();
+        (
+            node.spec.unschedulable,
+            cordoned_here(&node.metadata.annotations),
+        )
+    };
+    assert_eq!(
+        [seen("cp1").await, seen("w1").await],
+        [(true, true), (true, false)]
+    );
+    uncordon(Ok(client.clone()), "cp1").await.unwrap();
+    assert_eq!(seen("cp1").await, (false, false));
+
+    // Of a reset only what its machine has given up is deleted.
+    let delete = async |order| crate::provision::reset::node::delete(&client, "w1", order).await;
+    assert!(delete("reset-1").await.is_err());
+    let mark = json!({ "metadata": { "annotations": { "machined/reset": "reset-1" } } });
+    client
+        .patch(&node_path("w1"), Patch::Merge, &mark)
+        .await
+        .unwrap();
+    assert!(delete("reset-2").await.is_err());
+    assert_eq!(
+        [delete("reset-1").await, delete("reset-1").await],
+        [Ok(()), Ok(())]
+    );
+    assert!(client.get::<NodeObject>(&node_path("w1")).await.is_err());
+}

@@ -1,0 +1,219 @@
+//! A worker's kubelet certificate, where kubelet itself keeps it: one file with
+//! certificate and key for each, and a link to the newest (client-go's FileStore).
+
+use std::io;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use machine_config::MachineIdentity;
+use machine_pki::{CertificateFacts, Secret, inspect, is_current};
+use machine_plan::observed::Probe;
+use machine_plan::render::node_user;
+
+use crate::durable;
+use crate::paths::unit_note;
+use crate::{NodeError, files};
+
+/// Its unit.
+pub const UNIT: &str = "kubelet.service";
+/// Its folder.
+pub const PKI: &str = "/var/lib/kubelet/pki";
+const CURRENT: &str = "kubelet-client-current.pem";
+const SERVING: &str = "kubelet-server-current.pem";
+
+/// Whether a control plane machine was asked for one since the cluster answered. Told by who
+/// asks and by who looks; what failed while nothing answered yet says nothing.
+#[derive(Default)]
+pub struct CertificateRequests(Mutex<RequestState>);
+
+#[derive(Default)]
+struct RequestState {
+    answered: Option<Instant>,
+    refused: Option<(Instant, String)>,
+}
+
+impl CertificateRequests {
+    /// The cluster's endpoint answers.
+    pub fn endpoint_answers(&self) {
+        self.state().answered.get_or_insert_with(Instant::now);
+    }
+
+    /// It was asked for at a moment, in vain.
+    pub fn refused(&self, asked: Instant, why: String) {
+        self.state().refused = Some((asked, why));
+    }
+
+    /// What a look says of the certificate: `Unreadable` is that nobody signs one.
+    pub fn look(&self, folder: &Path, node: &str, now: SystemTime) -> Probe<()> {
+        if has_certificate(folder, node, now) {
+            return Probe::Seen(());
+        }
+        let state = self.state();
+        match &state.refused {
+            Some((asked, why)) if state.answered.is_some_and(|at| at <= *asked) => {
+                Probe::Unreadable(why.clone())
+            }
+            _ => Probe::Absent,
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, RequestState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether there is one that kubelet can use now as this node.
+pub fn has_certificate(folder: &Path, node: &str, now: SystemTime) -> bool {
+    let text = std::fs::read_to_string(folder.join(CURRENT)).map(Secret::new);
+    text.is_ok_and(|text| is_of(text.expose(), node) && is_current(text.expose(), now))
+}
+
+fn is_of(text: &str, node: &str) -> bool {
+    inspect(text).is_ok_and(|facts| facts.common_name == node_user(node))
+}
+
+/// Whether kubelet would take one and be refused with it: it does not look at whose it is, nor at when it begins
+/// (client-go's certificate manager).
+fn misleads(text: &str, node: &str, now: SystemTime) -> bool {
+    let begun = |facts: CertificateFacts| {
+        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        i64::try_from(now.as_secs()).is_ok_and(|now| facts.not_before <= now)
+    };
+    !is_of(text, node) || !inspect(text).is_ok_and(begun)
+}
+
+/// Whether what it has now misleads it, and a start would mend that.
+pub fn is_misled(folder: &Path, node: &str, now: SystemTime) -> bool {
+    let text = std::fs::read_to_string(folder.join(CURRENT)).map(Secret::new);
+    text.is_ok_and(|text| misleads(text.expose(), node, now))
+}
+
+/// Takes away links to certificates that are none, or another's. kubelet does not sync what it writes: after a power
+/// cut the file may be there and empty, and kubelet ends at each start because of it. And a machine may have been
+/// renamed, or its clock set back. Without the link it asks for another.
+pub fn drop_lost(folder: &Path, node: &str, now: SystemTime) -> Result<(), NodeError> {
+    for name in [CURRENT, SERVING] {
+        let link = folder.join(name);
+        let failed = |operation| {
+            let path = link.display().to_string();
+            move |source| NodeError::File {
+                operation,
+                path,
+                source,
+            }
+        };
+        let lost = match std::fs::read_to_string(&link).map(Secret::new) {
+            Ok(text) => misleads(text.expose(), node, now),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => false,
+            Err(e) if e.kind() == io::ErrorKind::InvalidData => true,
+            Err(e) => return Err(failed("read")(e)),
+        };
+        if lost {
+            durable::remove(&link).map_err(failed("remove"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Where it runs, the next look restarts it: nobody can tell what it has read.
+pub fn starts_again() -> Result<(), NodeError> {
+    let note = unit_note(UNIT);
+    match files::note(&note) {
+        Some(_) => files::doubt_note(&note),
+        None => Ok(()),
+    }
+}
+
+/// Puts one there, unless kubelet got one meanwhile. With power gone before the
+/// link there is a file that nobody reads, and the next certificate has its own.
+pub fn keep(folder: &Path, node: &str, own: &MachineIdentity, now: SystemTime) -> io::Result<()> {
+    durable::make_directories(folder)?;
+    let moment = jiff::Timestamp::try_from(now).map_err(io::Error::other)?;
+    let file = folder.join(
+        moment
+            .strftime("kubelet-client-%Y-%m-%d-%H-%M-%S.pem")
+            .to_string(),
+    );
+    let text = Secret::new(format!("{}{}", own.certificate, own.key.expose()));
+    durable::replace(&file, text.expose().as_bytes(), 0o600)?;
+    if has_certificate(folder, node, now) {
+        return std::fs::remove_file(file);
+    }
+    durable::link(&folder.join(CURRENT), &file)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_refusal_counts_once_the_cluster_answers() {
+        let folder = Path::new("/nonexistent");
+        let (asked, now) = (CertificateRequests::default(), SystemTime::now());
+        let before = Instant::now();
+        asked.refused(before, "nobody listens".to_owned());
+        assert_eq!(asked.look(folder, "w1", now), Probe::Absent);
+        asked.endpoint_answers();
+        assert_eq!(asked.look(folder, "w1", now), Probe::Absent);
+        asked.refused(Instant::now(), "port 50000 is closed".to_owned());
+        let refused = Probe::Unreadable("port 50000 is closed".to_owned());
+        assert_eq!(asked.look(folder, "w1", now), refused);
+    }
+
+    use std::time::Duration;
+
+    use super::*;
+    use crate::testing::cluster::cluster;
+
+    #[test]
+    fn kubelets_own_certificate_stays_and_an_expired_one_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = &directory.path().join("pki");
+        let now = SystemTime::now();
+        let issued = || {
+            let issued = cluster().client(&node_user("w1"), "system:nodes");
+            MachineIdentity {
+                certificate: issued.certificate_pem,
+                key: issued.key,
+            }
+        };
+        let (first, second) = (issued(), issued());
+        let read = || std::fs::read_to_string(folder.join(CURRENT)).unwrap();
+        assert!(!has_certificate(folder, "w1", now));
+        keep(folder, "w1", &first, now).unwrap();
+        assert!(has_certificate(folder, "w1", now));
+        assert!(read().starts_with(&first.certificate) && read().contains("PRIVATE KEY"));
+
+        keep(folder, "w1", &second, now + Duration::from_secs(5)).unwrap();
+        assert!(read().starts_with(&first.certificate));
+        assert_eq!(std::fs::read_dir(folder).unwrap().count(), 2);
+
+        drop_lost(folder, "w1", now).unwrap();
+        assert!(has_certificate(folder, "w1", now));
+        let newest = std::fs::canonicalize(folder.join(CURRENT)).unwrap();
+        std::fs::File::create(&newest).unwrap();
+        drop_lost(folder, "w1", now).unwrap();
+        assert!(std::fs::symlink_metadata(folder.join(CURRENT)).is_err());
+        keep(folder, "w1", &first, now + Duration::from_secs(7)).unwrap();
+        assert!(read().starts_with(&first.certificate));
+
+        // Renamed, or made while the clock was ahead.
+        let earlier = now - Duration::from_secs(3600);
+        for (node, now) in [("w2", now), ("w1", earlier)] {
+            assert!(is_misled(folder, node, now) && !has_certificate(folder, node, now));
+            drop_lost(folder, node, now).unwrap();
+            assert!(std::fs::symlink_metadata(folder.join(CURRENT)).is_err());
+            keep(folder, "w1", &first, now + Duration::from_secs(8)).unwrap();
+        }
+
+        let later = now + Duration::from_secs(10 * 365 * 24 * 3600);
+        assert!(!has_certificate(folder, "w1", later));
+        keep(folder, "w1", &second, later).unwrap();
+        assert!(read().starts_with(&second.certificate));
+        // kubelet refuses to renew where it finds a file in the link's place.
+        assert!(
+            std::fs::symlink_metadata(folder.join(CURRENT))
+                .unwrap()
+                .is_symlink()
+        );
+    }
+}

@@ -1,0 +1,8 @@
+//! The machine's interfaces and routes, and checks of its connectivity.
+
+pub mod interfaces;
+pub(crate) mod links;
+pub(crate) mod proxy;
+pub mod reachability;
+pub mod routes;
+pub(crate) mod stable_address;

@@ -1,0 +1,84 @@
+//! Which of several addresses of one card stays: a card may have one that it made of a router's prefix, one of DHCPv6, and
+//! others that change by themselves, and the kernel names the newest first.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+
+use ipnet::IpNet;
+
+/// The kernel's flags of what passes: temporary, detected as somebody else's, deprecated, not yet usable.
+const PASSES: u8 = 0x01 | 0x08 | 0x20 | 0x40;
+/// Its flag of what has no end: set by hand.
+const PERMANENT: u8 = 0x80;
+
+/// Flags by address, as the kernel lists them.
+pub(crate) fn flags(table: &str) -> BTreeMap<Ipv6Addr, u8> {
+    // Address, interface's number, length of the prefix, scope, flags, interface.
+    let line = |line: &str| {
+        let mut words = line.split_whitespace();
+        let address = u128::from_str_radix(words.next()?, 16).ok()?;
+        let flags = u8::from_str_radix(words.nth(3)?, 16).ok()?;
+        Some((Ipv6Addr::from(address), flags))
+    };
+    table.lines().filter_map(line).collect()
+}
+
+/// The least is the node's. `named`: the config knows the machine by them. A router's prefix is there before DHCPv6 answers, so
+/// that an address made of it does not give way to another in each boot. Those of IPv4 stay in the kernel's order.
+pub(crate) fn rank(
+    net: &IpNet,
+    flags: &BTreeMap<Ipv6Addr, u8>,
+    named: &[IpAddr],
+) -> (bool, bool, bool, u8, u128) {
+    let IpAddr::V6(address) = net.addr() else {
+        return (!named.contains(&net.addr()), false, false, 0, 0);
+    };
+    let flags = flags.get(&address).copied().unwrap_or_default();
+    (
+        !named.contains(&net.addr()),
+        flags & PASSES != 0,
+        flags & PERMANENT == 0,
+        net.prefix_len(),
+        u128::from(address),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_address_is_the_nodes_in_whatever_order_they_came() {
+        let table = "\
+            fd000000000000000000000000000aaa 02 80 00 00     eth0\n\
+            fd00000000000000505400fffe123456 02 40 00 00     eth0\n\
+            fd000000000000001111222233334444 02 40 00 01     eth0\n\
+            fd000000000000000000000000000005 02 40 00 80     eth0\n\
+            fe80000000000000505400fffe123456 02 40 20 80     eth0\n";
+        let flags = flags(table);
+        assert_eq!(flags.len(), 5);
+        let chosen = |addresses: &[&str], named: &[&str]| {
+            let named: Vec<IpAddr> = named.iter().map(|ip| ip.parse().unwrap()).collect();
+            let nets = addresses.iter().map(|net| net.parse::<IpNet>().unwrap());
+            let least = nets.min_by_key(|net| rank(net, &flags, &named));
+            least.unwrap().addr().to_string()
+        };
+        let (dhcp, made) = ("fd00::aaa/128", "fd00::5054:ff:fe12:3456/64");
+        let (passing, fixed) = ("fd00::1111:2222:3333:4444/64", "fd00::5/64");
+        for (addresses, named, expected) in [
+            (
+                &[dhcp, made, passing][..],
+                &[][..],
+                "fd00::5054:ff:fe12:3456",
+            ),
+            (&[passing, made, dhcp], &[], "fd00::5054:ff:fe12:3456"),
+            (&[passing, dhcp], &[], "fd00::aaa"),
+            (&[made, dhcp, fixed], &[], "fd00::5"),
+            (&[made, fixed, dhcp], &["fd00::aaa"], "fd00::aaa"),
+            // The kernel's first is the one that it speaks as.
+            (&["10.0.0.9/24", "10.0.0.2/24"], &[], "10.0.0.9"),
+        ] {
+            assert_eq!(chosen(addresses, named), expected, "{addresses:?}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The effects: each does what one action says, and nothing is decided here.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::SystemTime;
+
+use machine_plan::action::Action;
+use machine_plan::drain::DrainLimits;
+use machine_plan::render::MANIFESTS;
+
+use crate::host::image;
+use crate::kube::{drain, kubelet};
+use crate::ledger::Entry;
+use crate::network::{links, routes};
+use crate::paths::{note, unit_note};
+use crate::pki::certs;
+use crate::time::now_ms;
+use crate::upgrade::trial;
+use crate::{Node, NodeError, facts, files};
+
+impl Node {
+    fn renews(&self) {
+        self.renewed.store(now_ms() / 1000, Ordering::Relaxed);
+    }
+
+    /// Carries out one action. "Already so" is success.
+    pub async fn execute(&self, entry: &Entry, action: &Action) -> Result<(), NodeError> {
+        match action {
+            Action::WriteFile { file } => {
+                // etcd's has a turn for that.
+                let pod = file.path.starts_with(MANIFESTS) && !file.path.ends_with("/etcd.yaml");
+                if pod && files::look(&file.path).seen().is_some() {
+                    self.renews();
+                }
+                files::write(file)
+            }
+            Action::RemoveFile { path } => files::remove(path),
+            Action::SetHostname { name } => facts::set_hostname(name),
+            Action::RemoveLink { name } => links::remove(&self.systemd, name).await,
+            Action::IssueLeaf { leaf, .. } => {
+                let now = SystemTime::now();
+                certs::issue(leaf, &entry.bundle, now)?;
+                // It copied the one before, and would keep to that copy.
+                let misled = || kubelet::is_misled(Path::new(kubelet::PKI), node(entry), now);
+                match leaf.name == "kubelet.conf" && misled() {
+                    true => kubelet::starts_again(),
+                    false => Ok(()),
+                }
+            }
+            Action::ReloadManager => self.systemd.reload_manager().await,
+            // A note of before holds no more, here and below, before anything is done: by its words it could
+            // be right again when what it says is not.
+            Action::RestartUnit { unit, inputs } => {
+                if unit == kubelet::UNIT && files::note(&unit_note(unit)).is_some() {
+                    self.renews();
+                }
+                files::doubt_note(&unit_note(unit))?;
+                prepare(unit, entry)?;
+                let restarted = self.systemd.restart(unit).await;
+                // One that systemd starts again by itself has been told: another restart of ours would begin the count of its ends
+                // anew, and nobody would hear that it refuses what it was given.
+                if restarted.is_err() && !self.systemd.starts_again(unit).await {
+                    return restarted;
+                }
+                files::set_note(&unit_note(unit), inputs)
+            }
+            Action::ReloadUnit { unit, inputs } => {
+                files::doubt_note(&unit_note(unit))?;
+                self.systemd.reload(unit).await?;
+                files::set_note(&unit_note(unit), inputs)
+            }
+            Action::StartUnit { unit, inputs } => {
+                files::doubt_note(&unit_note(unit))?;
+                prepare(unit, entry)?;
+                self.systemd.start(unit).await?;
+                files::set_note(&unit_note(unit), inputs)
+            }
+            Action::StopUnit { unit } => {
+                self.systemd.stop(unit).await?;
+                files::forget_note(&unit_note(unit))
+            }
+            Action::KeepControlPlanes { addresses } => {
+                Ok(self.ledger.keep_control_planes(addresses)?)
+            }
+            Action::ApplyObjects {
+                objects,
+                kept,
+                unwanted,
+                left_out,
+                digest,
+            } => {
+                files::doubt_note(&note("applied"))?;
+                let access = self.access(entry);
+                // What a release brings that may go again would stay in the cluster.
+                let release = (!trial::goes_on()).then(image::os_version);
+                self.kube.apply(&access, objects, kept, release).await?;
+                self.kube.take_away(&access, unwanted).await?;
+                self.kube.take_left_out(&access, left_out).await?;
+                files::set_note(&note("applied"), digest)
+            }
+            Action::MarkNode { name, change } => {
+                let (kube, at) = self.api_access(entry);
+                kube.mark(&at, name, change).await
+            }
+            Action::UntaintNode { name, key } => {
+                let (kube, at) = self.api_access(entry);
+                kube.untaint(&at, name, key).await
+            }
+            Action::AssignPodCidrs { name, cidrs } => {
+                let by = entry.bundle.config.hostname().as_str();
+                let given = (name.as_str(), cidrs.as_slice());
+                let access = self.access(entry);
+                self.kube.assign_pod_cidrs(&access, given, by).await
+            }
+            Action::ApproveServing { .. } | Action::TellServing { .. } => {
+                self.execute_serving(entry, action).await
+            }
+            Action::SetRoutes { add, remove } => routes::set(add, remove).await,
+            Action::DrainNode { name } => {
+                let (kube, at) = self.api_access(entry);
+                let tell = |message: String| tracing::info!("drain of {name}: {message}");
+                // Nobody asked for it: it never holds anything up.
+                drain::drain(
+                    kube.client(&at),
+                    name,
+                    DrainLimits::BEFORE_KUBELET_RESTART,
+                    &tell,
+                )
+                .await;
+                Ok(())
+            }
+            // Decided before it was told to go down.
+            Action::UncordonNode { .. } if self.orders.in_progress() => Ok(()),
+            Action::UncordonNode { name } => {
+                let (kube, at) = self.api_access(entry);
+                drain::uncordon(kube.client(&at), name).await
+            }
+            Action::BackUpEtcd { id, take, over } => {
+                self.begin_backup(entry, *id, (*take, *over)).await
+            }
+            Action::JoinEtcd { .. }
+            | Action::PromoteMember { .. }
+            | Action::UpdateMember { .. }
+            | Action::AcquireLock { .. }
+            | Action::ReleaseLock { .. }
+            | Action::DisarmAlarm { .. }
+            | Action::DefragmentEtcd { .. }
+            | Action::ForfeitLeadership { .. }
+            | Action::RemoveMember { .. } => self.execute_on_etcd(entry, action).await,
+            Action::LeaveEtcd { .. }
+            | Action::RestoreEtcd { .. }
+            | Action::PlaceEtcd { .. }
+            | Action::SetEtcdAside { .. }
+            | Action::FinishEtcdOrder { .. } => self.execute_order(entry, action).await,
+            Action::ReleaseVirtualIp { order } => self.release_virtual_ip(entry, order).await,
+            Action::EvictPods { order, .. } => Box::pin(self.evict_pods(entry, order)).await,
+            Action::StopPods {
+                order,
+                pods,
+                manifests,
+            } => Box::pin(self.stop_pods(entry, order, *pods, manifests)).await,
+            Action::GoDown { order } => Box::pin(self.go_down(entry, order)).await,
+            Action::CallOff { order, why } => self.call_off(order, why).await,
+            Action::KeepMembership { membership } => Ok(self.ledger.keep_membership(membership)?),
+            Action::FinishBootstrap => Ok(self.ledger.finish_bootstrap()?),
+        }
+    }
+}
+
+/// What must not be there when a unit starts.
+fn prepare(unit: &str, entry: &Entry) -> Result<(), NodeError> {
+    match unit {
+        kubelet::UNIT => {
+            kubelet::drop_lost(Path::new(kubelet::PKI), node(entry), SystemTime::now())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn node(entry: &Entry) -> &str {
+    entry.bundle.config.hostname().as_str()
+}

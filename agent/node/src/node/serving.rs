@@ -1,0 +1,22 @@
+//! Watches and approves the kubelets' requests for serving certificates.
+
+use futures_util::Stream;
+use machine_plan::action::Action;
+
+use crate::ledger::Entry;
+use crate::{Node, NodeError};
+
+impl Node {
+    /// News of requests, on a control plane, until the API server ends the watch.
+    pub async fn serving(&self, entry: &Entry) -> Result<impl Stream<Item = ()> + use<>, String> {
+        self.kube.serving_changes(&self.access(entry)).await
+    }
+
+    pub(crate) async fn execute_serving(
+        &self,
+        entry: &Entry,
+        action: &Action,
+    ) -> Result<(), NodeError> {
+        self.kube.decide(&self.access(entry), action).await
+    }
+}

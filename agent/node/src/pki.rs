@@ -1,0 +1,4 @@
+//! Issues this machine's certificates, or has a control plane sign them.
+
+pub mod certs;
+pub mod signer;

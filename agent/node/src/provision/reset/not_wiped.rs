@@ -1,0 +1,56 @@
+//! Reports the disks that a reset could not wipe.
+//!
+//! The wipe runs before the agent, and the machine has no config afterwards. The list is therefore
+//! stored on the new state partition, and becomes a condition when the machine has its next config.
+
+use std::path::Path;
+
+use anyhow::Context;
+use rustix::mount::MountFlags;
+
+use super::wipe::tell;
+use crate::conditions::{Condition, Kind};
+use crate::paths::note;
+use crate::provision::install::state;
+use crate::{durable, files};
+
+/// The list's file, in `/var/lib`, and its name in `/run` once it is reported.
+const FILE: &str = "machined-not-wiped";
+
+/// One line for each disk that a wipe has skipped.
+#[derive(Debug, Default)]
+pub(super) struct NotWiped(Vec<String>);
+
+impl NotWiped {
+    pub(super) fn add(&mut self, reason: String) {
+        tell(&format!("NOT wiped: {reason}"));
+        self.0.push(reason);
+    }
+
+    /// Writes the list to the state partition, which must not be mounted.
+    pub(super) fn store(&self, partition: &Path) -> anyhow::Result<()> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        state::mounted(partition, MountFlags::empty(), |var| {
+            durable::make_directories(&var.join("lib")).context("create /var/lib")?;
+            let path = var.join("lib").join(FILE);
+            durable::replace(&path, self.0.join("; ").as_bytes(), 0o600).context("write the list")
+        })
+    }
+}
+
+/// Returns the condition for the last reset, if it skipped a disk. The condition lasts until the next boot.
+pub fn condition() -> Option<Condition> {
+    reported(&Path::new("/var/lib").join(FILE), &note(FILE))
+}
+
+pub(super) fn reported(stored: &Path, this_boot: &Path) -> Option<Condition> {
+    let list = files::note(stored).or_else(|| files::note(this_boot))?;
+    // If either step fails, the condition comes back after the next boot.
+    if stored.exists() && files::set_note(this_boot, &list).is_ok() {
+        let _ = durable::remove(stored);
+    }
+    let message = format!("the last reset did not wipe everything: {list}");
+    Some(Condition::new(Kind::DiskNotWiped, "reset", message))
+}

@@ -1,0 +1,94 @@
+//! Applies the `network-config` of a NoCloud seed while the machine has no config, and stores it on the state partition.
+//!
+//! Once there is a config, the seed is not read again. The reconciler then renders the stored network, unless the config names an interface.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Context, anyhow};
+use machine_config::{Network, read_seed_network};
+use machine_plan::render;
+
+use crate::host::systemd::Systemd;
+use crate::paths;
+use crate::{boot, durable, files};
+
+/// The files that an earlier seed may have left.
+const RENDERED: [&str; 2] = [
+    "/etc/systemd/network/10-machined-*.network",
+    "/etc/systemd/resolved.conf.d/90-machined.conf",
+];
+
+/// The stored network. Empty if the machine never had a seed with a network.
+pub fn stored() -> Network {
+    let bytes = std::fs::read(paths::SEED_NETWORK).ok();
+    bytes
+        .and_then(|bytes| read_seed_network(&bytes).ok())
+        .unwrap_or_default()
+}
+
+/// Stores the seed's file if there is one, and applies the stored network.
+///
+/// A failure does not stop the search for a config. It is printed on the console once.
+pub(super) async fn update(from_seed: Option<anyhow::Result<String>>) {
+    static LAST_MESSAGE: Mutex<String> = Mutex::new(String::new());
+    let saved = from_seed.map_or(Ok(()), |text| store(&text?));
+    let message = match (saved, apply(&stored()).await) {
+        (Err(error), _) | (_, Err(error)) => {
+            format!("machined: cannot apply the seed's network-config: {error:#}")
+        }
+        (Ok(()), Ok(true)) => "machined: applied the seed's network-config".to_owned(),
+        (Ok(()), Ok(false)) => return,
+    };
+    let mut last = LAST_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner);
+    if *last != message {
+        boot::console(&message);
+        *last = message;
+    }
+}
+
+fn store(text: &str) -> anyhow::Result<()> {
+    read_seed_network(text.as_bytes()).map_err(|problems| anyhow!("{problems}"))?;
+    if std::fs::read_to_string(paths::SEED_NETWORK).is_ok_and(|stored| stored == text) {
+        return Ok(());
+    }
+    durable::replace(Path::new(paths::SEED_NETWORK), text.as_bytes(), 0o600)
+        .with_context(|| format!("write {}", paths::SEED_NETWORK))
+}
+
+/// Returns whether a file changed.
+async fn apply(network: &Network) -> anyhow::Result<bool> {
+    let wanted = render::network(network);
+    let existing = RENDERED.iter().flat_map(|shape| files::of_shape(shape));
+    let mut stale: BTreeSet<String> = existing.filter(|path| Path::new(path).exists()).collect();
+    let mut changed = false;
+    for file in &wanted {
+        stale.remove(&file.path);
+        if files::look(&file.path)
+            .seen()
+            .is_none_or(|seen| seen.digest != file.digest())
+        {
+            files::write(file)?;
+            changed = true;
+        }
+    }
+    for path in &stale {
+        files::remove(path)?;
+        changed = true;
+    }
+    if changed && let Err(error) = reload().await {
+        // The next attempt then writes the files and reloads again.
+        wanted
+            .iter()
+            .try_for_each(|file| files::remove(&file.path))?;
+        return Err(error);
+    }
+    Ok(changed)
+}
+
+async fn reload() -> anyhow::Result<()> {
+    let systemd = Systemd::default();
+    systemd.reload("systemd-networkd.service").await?;
+    Ok(systemd.restart("systemd-resolved.service").await?)
+}

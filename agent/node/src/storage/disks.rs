@@ -1,0 +1,407 @@
+//! The machine's disks, as `lsblk` lists them.
+
+pub(crate) mod content;
+mod partition;
+mod pod_volumes;
+pub(crate) mod table;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use futures_util::future::join_all;
+use machine_config::DiskSelector;
+use machine_plan::disks::{Disk, Holds, IN_USE, Part};
+use serde::Deserialize;
+
+use crate::host::programs;
+
+pub use partition::partition;
+
+const LIST: Duration = Duration::from_secs(30);
+
+// With its names it lists partitions below their disks, without them beside.
+const COLUMNS: &str =
+    "NAME,KNAME,PATH,TYPE,SIZE,MODEL,SERIAL,WWN,TRAN,RO,FSTYPE,LABEL,PARTLABEL,MOUNTPOINTS";
+
+/// What the ISO file system of a medium is called (image/media.sh).
+const MEDIUM: &str = "MACHINED";
+
+/// Devices that are no hardware.
+const MADE: [&str; 5] = ["drbd", "nbd", "rbd", "ublk", "zram"];
+
+/// By what a disk hangs on that only a running system reaches: pods' volumes, and nothing that a machine starts from.
+const REMOTE: [&str; 3] = ["iscsi", "rdma", "tcp"];
+
+/// How much of a disk's content is told.
+const TOLD: usize = 4;
+
+#[derive(Deserialize)]
+struct Listed {
+    blockdevices: Vec<Device>,
+}
+
+#[derive(Deserialize)]
+struct Device {
+    /// The kernel's name, which differs from the path's for device-mapper devices.
+    #[serde(default)]
+    kname: String,
+    path: String,
+    r#type: String,
+    size: Option<u64>,
+    model: Option<String>,
+    serial: Option<String>,
+    wwn: Option<String>,
+    tran: Option<String>,
+    ro: bool,
+    fstype: Option<String>,
+    label: Option<String>,
+    partlabel: Option<String>,
+    #[serde(default)]
+    mountpoints: Vec<Option<String>>,
+    #[serde(default)]
+    children: Vec<Device>,
+}
+
+/// All disks, whatever is on them.
+pub async fn list() -> anyhow::Result<Vec<Disk>> {
+    // Before udev has looked, a partition has no name. Without udev `lsblk` looks itself.
+    if let Err(error) = programs::run("udevadm", &["settle"], "", LIST).await {
+        tracing::debug!("cannot wait for udev: {error:#}");
+    }
+    let mut devices = devices().await?;
+    join_all(devices.iter_mut().map(look_closer)).await;
+    Ok(once_each(devices.into_iter().map(disk).collect()))
+}
+
+/// Returns the disks, and the devices of those that pods use as CSI volumes.
+///
+/// This relies on udev's data, for an agent that may open no disk: a disk that seems empty may not be.
+pub async fn known_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
+    let devices = devices().await?;
+    let mounts = std::fs::read("/proc/self/mountinfo").context("read the mount table")?;
+    let pod_volumes = pod_volumes::among(&devices, &String::from_utf8_lossy(&mounts));
+    Ok((
+        once_each(devices.into_iter().map(disk).collect()),
+        pod_volumes,
+    ))
+}
+
+async fn devices() -> anyhow::Result<Vec<Device>> {
+    let arguments = ["--json", "--bytes", "--output", COLUMNS];
+    let mut devices = read(&programs::run("lsblk", &arguments, "", LIST).await?)?;
+    for device in &mut devices {
+        let in_sysfs = Path::new("/sys/block").join(&device.kname);
+        device.tran = nvme_fabric(&in_sysfs).or(device.tran.take());
+    }
+    Ok(devices)
+}
+
+/// Returns the network transport of an NVMe over Fabrics disk. `lsblk` reports `nvme` for local and remote disks alike.
+fn nvme_fabric(disk_in_sysfs: &Path) -> Option<String> {
+    // `device` is the controller. With native multipath it is the subsystem, which links to its controllers.
+    let device = disk_in_sysfs.join("device");
+    let entries = std::fs::read_dir(&device).ok()?.flatten();
+    let mut controllers = entries.map(|entry| entry.path()).chain([device.clone()]);
+    controllers.find_map(|controller| {
+        let transport = std::fs::read_to_string(controller.join("transport")).ok()?;
+        REMOTE
+            .contains(&transport.trim())
+            .then(|| transport.trim().to_owned())
+    })
+}
+
+fn read(text: &str) -> anyhow::Result<Vec<Device>> {
+    let listed: Listed = serde_json::from_str(text).context("read lsblk's list")?;
+    let mut disks = listed.blockdevices;
+    disks.retain(Device::is_disk);
+    disks.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(disks)
+}
+
+/// At what seems to be empty.
+async fn look_closer(disk: &mut Device) {
+    if disk.fstype.is_none() {
+        disk.fstype = content::unseen(&disk.path, !disk.children.is_empty()).await;
+    }
+    for part in &mut disk.children {
+        if part.fstype.is_none() && part.children.is_empty() {
+            part.fstype = content::unseen(&part.path, false).await;
+        }
+    }
+}
+
+/// A disk to which several cables lead is as many devices, and any of them will do.
+fn once_each(disks: Vec<Disk>) -> Vec<Disk> {
+    let mut all: Vec<Disk> = Vec::new();
+    for disk in disks {
+        let known = |one: &&mut Disk| {
+            !disk.wwn.is_empty()
+                && (&one.wwn, &one.serial, one.bytes) == (&disk.wwn, &disk.serial, disk.bytes)
+        };
+        match all.iter_mut().find(known) {
+            Some(one) => {
+                one.others.push(disk.path);
+                one.unusable = one.unusable.or(disk.unusable);
+                if one.holds == Holds::Nothing {
+                    one.holds = disk.holds;
+                }
+            }
+            None => all.push(disk),
+        }
+    }
+    all
+}
+
+fn disk(device: Device) -> Disk {
+    let text = |text: &Option<String>| text.as_deref().unwrap_or_default().trim().to_owned();
+    let medium =
+        device.fstype.as_deref() == Some("iso9660") && device.label.as_deref() == Some(MEDIUM);
+    let unusable = match () {
+        () if medium => Some("a medium that machines start from"),
+        () if device.is_remote() => Some("it is reached over the network"),
+        () if device.ro => Some("it is read-only"),
+        () if device.is_used() => Some(IN_USE),
+        () => None,
+    };
+    Disk {
+        model: text(&device.model),
+        serial: text(&device.serial),
+        wwn: text(&device.wwn),
+        bytes: device.size.unwrap_or_default(),
+        usb: device.tran.as_deref() == Some("usb"),
+        unusable,
+        holds: device.holds(),
+        parts: device.children.iter().map(part).collect(),
+        path: device.path,
+        others: Vec::new(),
+    }
+}
+
+fn part(device: &Device) -> Part {
+    Part {
+        path: device.path.clone(),
+        name: device.partlabel.clone().unwrap_or_default(),
+        formatted: device.fstype.is_some(),
+    }
+}
+
+/// The device that a link of udev's leads to.
+pub fn followed(wish: &DiskSelector) -> DiskSelector {
+    let mut wish = wish.clone();
+    let real = wish
+        .path
+        .as_ref()
+        .and_then(|path| std::fs::canonicalize(path).ok());
+    if let Some(real) = real {
+        wish.path = Some(real.display().to_string());
+    }
+    wish
+}
+
+impl Device {
+    /// Not the areas of an eMMC that firmware starts from, nor what pods have made.
+    fn is_disk(&self) -> bool {
+        let name = self.path.trim_start_matches("/dev/");
+        let area = name.starts_with("mmcblk") && (name.contains("boot") || name.contains("rpmb"));
+        let made = MADE.iter().any(|prefix| name.starts_with(prefix));
+        self.r#type == "disk" && self.size.is_some_and(|size| size > 0) && !area && !made
+    }
+
+    fn is_remote(&self) -> bool {
+        self.tran.as_deref().is_some_and(|by| REMOTE.contains(&by))
+    }
+
+    fn is_used(&self) -> bool {
+        self.mountpoints.iter().any(Option::is_some) || self.children.iter().any(Self::is_used)
+    }
+
+    fn holds(&self) -> Holds {
+        let part = |name: &str| {
+            let named = |part: &&Self| {
+                part.partlabel
+                    .as_deref()
+                    .is_some_and(|l| l.starts_with(name))
+            };
+            self.children.iter().find(named)
+        };
+        if let (Some(esp), Some(_)) = (part("esp"), part("usr-")) {
+            // Its beginning is written last (install/write.rs).
+            let has_run = part("state").or(part("etcd")).is_some();
+            return match esp.fstype.as_deref() {
+                Some("vfat") => Holds::Machine,
+                Some(content::UNFINISHED) => Holds::Unfinished,
+                None if !has_run => Holds::Unfinished,
+                _ => Holds::Damaged,
+            };
+        }
+        let mut found = Vec::new();
+        self.describe(&mut found);
+        match (found.len(), self.children.len()) {
+            (0, 0) => Holds::Nothing,
+            (0, 1) => Holds::Data("a partition".to_owned()),
+            (0, count) => Holds::Data(format!("{count} partitions")),
+            (count, _) => {
+                found.truncate(TOLD);
+                let more = if count > TOLD { ", …" } else { "" };
+                Holds::Data(format!("{}{more}", found.join(", ")))
+            }
+        }
+    }
+
+    fn describe(&self, found: &mut Vec<String>) {
+        if let Some(kind) = &self.fstype {
+            let name = self.label.as_ref().or(self.partlabel.as_ref());
+            found.push(name.map_or(kind.clone(), |name| format!("{kind} \"{name}\"")));
+        }
+        for child in &self.children {
+            child.describe(found);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAMAGED: &str = "an installed machine whose boot partition is damaged";
+
+    fn one(rest: &str) -> Disk {
+        let text = format!(
+            r#"{{"blockdevices": [
+                {{"path":"/dev/loop0","type":"loop","size":1,"ro":true}},
+                {{"path":"/dev/sda","type":"disk","size":480103981056,"model":"Acme SSD  ","serial":"S1",
+                  "wwn":"0x5000","tran":"sata","ro":false,"mountpoints":[null]{rest}}}]}}"#
+        );
+        let mut disks = read(&text).unwrap();
+        assert_eq!(disks.len(), 1, "a loop device is no disk");
+        disk(disks.remove(0))
+    }
+
+    #[test]
+    fn nvme_over_tcp_is_a_remote_disk() {
+        for (controller, transport, expected) in [
+            ("device", "pcie\n", None),
+            ("device", "tcp\n", Some("tcp")),
+            ("device/nvme1", "rdma\n", Some("rdma")),
+        ] {
+            let disk = tempfile::tempdir().unwrap();
+            let controller = disk.path().join(controller);
+            std::fs::create_dir_all(&controller).unwrap();
+            crate::durable::replace(&controller.join("transport"), transport.as_bytes(), 0o600)
+                .unwrap();
+            assert_eq!(nvme_fabric(disk.path()).as_deref(), expected);
+        }
+    }
+
+    fn parts(parts: &[(&str, &str)]) -> String {
+        let part = |(name, kind): &(&str, &str)| {
+            let kind = if kind.is_empty() {
+                "null".to_owned()
+            } else {
+                format!("\"{kind}\"")
+            };
+            format!(
+                r#"{{"path":"/dev/sda1","type":"part","size":1,"ro":false,"partlabel":"{name}","fstype":{kind}}}"#
+            )
+        };
+        let parts: Vec<_> = parts.iter().map(part).collect();
+        format!(r#","pttype":"gpt","children":[{}]"#, parts.join(","))
+    }
+
+    #[test]
+    fn a_disk_says_what_is_on_it() {
+        let plain = one("");
+        assert_eq!(
+            (plain.model.as_str(), &plain.holds),
+            ("Acme SSD", &Holds::Nothing)
+        );
+        assert_eq!(plain.unusable, None);
+        for (rest, holds) in [
+            (r#","pttype":"gpt""#.to_owned(), "empty"),
+            (
+                r#","fstype":"xfs","label":"photos""#.to_owned(),
+                "xfs \"photos\"",
+            ),
+            (parts(&[("", "")]), "a partition"),
+            (
+                parts(&[
+                    ("a", "ntfs"),
+                    ("b", "vfat"),
+                    ("c", ""),
+                    ("d", "ext4"),
+                    ("e", "ext4"),
+                    ("f", "swap"),
+                ]),
+                "ntfs \"a\", vfat \"b\", ext4 \"d\", ext4 \"e\", …",
+            ),
+            (
+                parts(&[("esp", "vfat"), ("usr-1", "erofs"), ("state", "ext4")]),
+                "an installed machine",
+            ),
+            (
+                parts(&[("esp", ""), ("usr-1", "erofs")]),
+                "an unfinished install",
+            ),
+            (
+                parts(&[
+                    ("esp", content::UNFINISHED),
+                    ("usr-1", "erofs"),
+                    ("state", "ext4"),
+                ]),
+                "an unfinished install",
+            ),
+            (
+                parts(&[("esp", ""), ("usr-1", "erofs"), ("state", "ext4")]),
+                DAMAGED,
+            ),
+            (
+                parts(&[("esp", ""), ("usr-1", ""), ("etcd", ""), ("state", "")]),
+                DAMAGED,
+            ),
+            (
+                parts(&[("esp", "something that cannot be read"), ("usr-1", "")]),
+                DAMAGED,
+            ),
+            (parts(&[("", ""), ("state", "ext4")]), "ext4 \"state\""),
+        ] {
+            assert_eq!(one(&rest).holds.to_string(), holds, "{rest}");
+        }
+        let medium = one(r#","fstype":"iso9660","label":"MACHINED""#);
+        assert!(medium.unusable.is_some());
+        let mounted = r#","children":[{"path":"/dev/sda1","type":"part","size":1,"ro":false,"mountpoints":["/var"]}]"#;
+        assert_eq!(one(mounted).unusable, Some("it is in use"));
+    }
+
+    #[test]
+    fn what_is_no_disk_of_the_machines_is_not_taken_for_one() {
+        let device = |path: &str, more: &str| {
+            format!(r#"{{"path":"/dev/{path}","type":"disk","size":64000000000,"ro":false{more}}}"#)
+        };
+        let wwn = r#","wwn":"0x5000","serial":"S1""#;
+        let data = r#","wwn":"0x5000","serial":"S1","fstype":"ext4""#;
+        let all = [
+            device("mmcblk0", r#","serial":"0x1""#),
+            device("mmcblk0boot0", ""),
+            device("mmcblk0boot1", ""),
+            device("mmcblk0rpmb", ""),
+            device("rbd0", ""),
+            device("sda", wwn),
+            device("sdb", data),
+            device("sdc", r#","wwn":"0x5000","serial":"S2""#),
+            device("sdd", r#","tran":"iscsi""#),
+        ];
+        let text = format!(r#"{{"blockdevices":[{}]}}"#, all.join(","));
+        let disks = read(&text).unwrap().into_iter().map(disk).collect();
+        let told: Vec<String> = once_each(disks).iter().map(ToString::to_string).collect();
+        assert_eq!(
+            told,
+            [
+                "/dev/mmcblk0, 64 GB, serial 0x1: empty",
+                "/dev/sda, 64 GB, serial S1, also /dev/sdb: ext4",
+                "/dev/sdc, 64 GB, serial S2: empty",
+                "/dev/sdd, 64 GB: it is reached over the network",
+            ]
+        );
+    }
+}

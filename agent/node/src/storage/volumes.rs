@@ -1,0 +1,322 @@
+//! Further disks. Started by systemd when the config's volumes are to be there, before anything that may use them. One that
+//! cannot be had costs itself: what is wrong with it is left for the agent to tell.
+
+use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, ensure};
+use machine_config::DataVolume;
+use machine_plan::disks::{Disk, VolumeAt, is_there, volume};
+use machine_plan::observed::{Probe, UnitSeen};
+use machine_plan::render::{ETCD_DATA, VOLUMES};
+use rustix::fs::{major, minor};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+
+use crate::conditions::{Condition, Kind};
+use crate::durable;
+use crate::host::programs;
+use crate::storage::{disks, fsync};
+
+/// What runs this.
+const UNIT: &str = "machined-volumes.service";
+
+/// The system's own place for etcd's data.
+const SYSTEMS_ETCD: &str = "/dev/machined/etcd";
+
+/// By name, why it is not there.
+const MISSING: &str = "/run/machined-volumes.json";
+
+/// A definition of the one partition, for systemd-repart.
+const DEFINITIONS: &str = "/run/machined-volumes";
+
+/// Disks that were large take their time to be forgotten.
+const FORMAT: Duration = Duration::from_secs(600);
+
+/// RAID adapters and USB show theirs late: for so long after the start all of them are waited for.
+const APPEARS: Duration = Duration::from_secs(30);
+
+/// What is mounted where a volume is missing: read-only, so that nothing is written to the system's own disk that a
+/// volume would hide later.
+const COVER: &str = "machined-volume-missing";
+
+/// Mounts all of them.
+pub async fn run() -> anyhow::Result<()> {
+    let volumes = wanted(std::fs::read_to_string(VOLUMES))?;
+    let mut missing = BTreeMap::new();
+    let deadline = Instant::now() + APPEARS;
+    for wanted in volumes {
+        if let Err(error) = provide(&wanted, deadline).await {
+            tracing::error!("volume {}: {error:#}", wanted.name);
+            missing.insert(wanted.name, format!("{error:#}"));
+        }
+    }
+    let text = serde_json::to_vec(&missing)?;
+    durable::replace(Path::new(MISSING), &text, 0o644).context("write down what is missing")
+}
+
+/// A config that has none has no such file.
+fn wanted(read: std::io::Result<String>) -> anyhow::Result<Vec<DataVolume>> {
+    match read {
+        Ok(text) => serde_json::from_str(&text).with_context(|| format!("read {VOLUMES}")),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error).with_context(|| format!("read {VOLUMES}")),
+    }
+}
+
+async fn provide(wanted: &DataVolume, deadline: Instant) -> anyhow::Result<()> {
+    let place = Path::new(&wanted.mount_path);
+    let mounts = std::fs::read_to_string("/proc/self/mounts").context("read what is mounted")?;
+    let of_etcd = wanted.mount_path == ETCD_DATA;
+    let mut mounted = mounted(&mounts, place, of_etcd);
+    if let Some(source) = mounted.filter(|source| *source != COVER) {
+        if Path::new(source).exists() {
+            return Ok(());
+        }
+        // Whoever has files open there keeps them, and gets errors.
+        unmount(place, UnmountFlags::DETACH)
+            .with_context(|| format!("unmount {source}, which is gone"))?;
+        mounted = None;
+    }
+    std::fs::create_dir_all(place).with_context(|| format!("make {}", place.display()))?;
+    let there = std::fs::read_dir(place).with_context(|| format!("read {}", place.display()))?;
+    let mut there = there.flatten().map(|entry| entry.file_name());
+    if of_etcd {
+        ensure!(
+            !there.any(|name| name == "member"),
+            "the machine's member of etcd has its data on the system's disk\n\
+             next: machinectl etcd leave on this machine, then machinectl services restart machined-volumes, \
+             then machinectl etcd join"
+        );
+    } else {
+        ensure!(
+            there.next().is_none(),
+            "{} is not empty: what is in it would be hidden",
+            place.display()
+        );
+    }
+    let done = find_and_mount(wanted, deadline).await;
+    if done.is_err() && mounted.is_none() {
+        mount(COVER, place, c"tmpfs", MountFlags::RDONLY, None)
+            .with_context(|| format!("cover {}", place.display()))?;
+    }
+    done
+}
+
+/// Of what was mounted there last, the source. `over`: whether there is something else below.
+fn mounted<'a>(mounts: &'a str, place: &Path, over: bool) -> Option<&'a str> {
+    let mounts = mounts.lines().filter_map(|line| {
+        let (source, rest) = line.split_once(' ')?;
+        Some((source, rest.split(' ').next()?))
+    });
+    let here = mounts.filter(|(_, at)| Path::new(at) == place);
+    here.skip(usize::from(over))
+        .last()
+        .map(|(source, _)| source)
+}
+
+async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Result<()> {
+    let (disks, disk) = loop {
+        let disks = disks::list().await?;
+        let disk = disks::followed(&wanted.disk);
+        if is_there(&disks, &disk) || Instant::now() >= deadline {
+            break (disks, disk);
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    };
+    let followed = DataVolume {
+        disk,
+        ..wanted.clone()
+    };
+    let at = volume(&disks, &followed)
+        .map_err(|refusal| anyhow!("{}\nnext: {}", refusal.why, refusal.next))?;
+    let partition = match at {
+        VolumeAt::There(part) => PathBuf::from(&part.path),
+        VolumeAt::Nowhere(disk) => make(disk, wanted).await?,
+    };
+    let flags = flags(&wanted.mount_path);
+    let done = mount(&partition, &wanted.mount_path, c"ext4", flags, None);
+    done.with_context(|| format!("mount {} on {}", partition.display(), wanted.mount_path))?;
+    if wanted.mount_path == ETCD_DATA {
+        let place = Path::new(&wanted.mount_path);
+        // Whoever reads it reads every Secret of the cluster.
+        std::fs::set_permissions(place, Permissions::from_mode(0o700))
+            .with_context(|| format!("keep others out of {}", place.display()))?;
+        if let Err(error) = fsync::tell(place) {
+            tracing::warn!("{error:#}");
+        }
+    }
+    Ok(())
+}
+
+/// As the system's own are mounted: state, and etcd's data.
+fn flags(place: &str) -> MountFlags {
+    let mut flags = MountFlags::NODEV | MountFlags::NOSUID | MountFlags::NOATIME;
+    flags.set(MountFlags::NOEXEC, place == ETCD_DATA);
+    flags
+}
+
+/// The table is written last: a disk on which the power went is as it was, or empty.
+async fn make(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathBuf> {
+    let folder = Path::new(DEFINITIONS).join(&wanted.name);
+    std::fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
+    let mut text = format!(
+        "[Partition]\nType=linux-generic\nLabel={}\nFormat=ext4\n",
+        wanted.name
+    );
+    if let Some(bytes) = wanted.bytes {
+        text.push_str(&format!("SizeMinBytes={bytes}\nSizeMaxBytes={bytes}\n"));
+    }
+    let file = folder.join("10-volume.conf");
+    durable::replace(&file, text.as_bytes(), 0o644)
+        .with_context(|| format!("write {}", file.display()))?;
+    let definitions = format!("--definitions={}", folder.display());
+    let words = [
+        "--dry-run=no",
+        "--no-pager",
+        "--empty=force",
+        &definitions,
+        &disk.path,
+    ];
+    programs::run("systemd-repart", &words, "", FORMAT).await?;
+    disks::partition(Path::new(&disk.path), &wanted.name).await
+}
+
+/// Where one is not mounted any more, for its disk is gone, the unit that mounts them is as if it had not run: what was below
+/// would be written to otherwise.
+pub fn judge(units: &mut BTreeMap<String, Probe<UnitSeen>>, volumes: &[DataVolume]) {
+    if let Some(Probe::Seen(seen)) = units.get_mut(UNIT)
+        && is_one_lost(volumes)
+    {
+        seen.inputs = None;
+    }
+}
+
+fn is_one_lost(volumes: &[DataVolume]) -> bool {
+    // Written at the end of each run.
+    let Ok(missing) = std::fs::read(MISSING) else {
+        return false;
+    };
+    let missing: BTreeMap<String, String> = serde_json::from_slice(&missing).unwrap_or_default();
+    let mut were = volumes
+        .iter()
+        .filter(|one| !missing.contains_key(&one.name));
+    were.any(|one| !is_mounted(Path::new(&one.mount_path)))
+}
+
+/// By the folder's device: in the agent's own list of mounts each is twice.
+fn is_mounted(place: &Path) -> bool {
+    let device = |path: &Path| std::fs::metadata(path).map(|seen| seen.dev()).ok();
+    let (Some(here), above) = (device(place), place.parent().and_then(device)) else {
+        return false;
+    };
+    let systems = std::fs::metadata(SYSTEMS_ETCD).map(|seen| seen.rdev()).ok();
+    let (major, minor) = (major(here), minor(here));
+    let there = Path::new("/sys/dev/block").join(format!("{major}:{minor}"));
+    Some(here) != above && Some(here) != systems && (major == 0 || there.exists())
+}
+
+/// What is missing of the config's.
+pub fn conditions(volumes: &[DataVolume]) -> Vec<Condition> {
+    if volumes.is_empty() {
+        return Vec::new();
+    }
+    of(&std::fs::read(MISSING).unwrap_or_default(), volumes)
+}
+
+fn of(missing: &[u8], volumes: &[DataVolume]) -> Vec<Condition> {
+    // Nothing is written down before they were tried.
+    let missing: BTreeMap<String, String> = serde_json::from_slice(missing).unwrap_or_default();
+    let ours = missing
+        .into_iter()
+        .filter(|(name, _)| volumes.iter().any(|one| one.name == *name));
+    ours.map(|(name, why)| Condition::new(Kind::VolumeMissing, name, why))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn volume(name: &str) -> DataVolume {
+        DataVolume {
+            name: name.to_owned(),
+            disk: Default::default(),
+            mount_path: "/var/mnt/a".to_owned(),
+            bytes: None,
+            erase: false,
+        }
+    }
+
+    #[test]
+    fn what_is_missing_is_told_while_the_config_wants_it() {
+        let missing = br#"{"a": "no disk has serial 1", "b": "another"}"#;
+        let found = of(missing, &[volume("a"), volume("c")]);
+        assert_eq!(found.len(), 1);
+        assert_eq!(
+            (found[0].object.as_str(), found[0].message.as_str()),
+            ("a", "no disk has serial 1")
+        );
+        assert!(of(b"", &[volume("a")]).is_empty() && conditions(&[]).is_empty());
+    }
+
+    #[test]
+    fn a_config_without_volumes_wants_none() {
+        let missing = std::io::Error::from(std::io::ErrorKind::NotFound);
+        assert_eq!(wanted(Err(missing)).unwrap(), []);
+        assert!(wanted(Ok("{".to_owned())).is_err());
+    }
+
+    #[test]
+    fn a_further_disk_gives_nobody_rights() {
+        assert!(flags("/var/mnt/a").contains(MountFlags::NOSUID | MountFlags::NODEV));
+        assert!(!flags("/var/mnt/a").contains(MountFlags::NOEXEC));
+        assert!(flags(ETCD_DATA).contains(MountFlags::NOSUID | MountFlags::NOEXEC));
+    }
+
+    #[test]
+    fn what_was_mounted_last_is_what_is_there() {
+        let mounts = format!(
+            "/dev/sda5 /var ext4 rw 0 0\n{COVER} /var/mnt/a tmpfs ro 0 0\n/dev/sdb1 /var/mnt/a ext4 rw 0 0\n\
+             {COVER} /var/mnt/b tmpfs ro 0 0\n"
+        );
+        let at = |place: &str| mounted(&mounts, Path::new(place), false);
+        let over = |place: &str| mounted(&mounts, Path::new(place), true);
+        assert_eq!(over("/var/mnt/a"), Some("/dev/sdb1"));
+        assert_eq!(over("/var/mnt/b"), None);
+        assert_eq!(at("/var/mnt/a"), Some("/dev/sdb1"));
+        assert_eq!(at("/var/mnt/b"), Some(COVER));
+        assert_eq!(at("/var/mnt"), None);
+    }
+
+    /// With the machine's own `lsblk`, and its right to mount.
+    mod real {
+        use super::*;
+
+        #[tokio::test]
+        async fn where_a_disk_is_missing_nothing_can_be_written() {
+            let folder = tempfile::tempdir().unwrap();
+            let place = folder.path().join("place");
+            let mut wanted = volume("a");
+            wanted.disk.serial = Some("no such disk".to_owned());
+            wanted.mount_path = place.display().to_string();
+            for _ in 0..2 {
+                let error = provide(&wanted, Instant::now()).await.unwrap_err();
+                assert!(error.to_string().contains("no such disk"), "{error:#}");
+                let refused = std::fs::create_dir(place.join("data")).unwrap_err();
+                assert_eq!(refused.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+            }
+            // Else a member would be taken out of its cluster for it.
+            let begun = crate::files::has_begun(&place);
+            assert!(matches!(begun, Probe::Unreadable(_)), "{begun:?}");
+            assert!(is_mounted(&place));
+            unmount(&place, UnmountFlags::empty()).unwrap();
+            assert!(!is_mounted(&place));
+            std::fs::create_dir(place.join("data")).unwrap();
+            let error = provide(&wanted, Instant::now()).await.unwrap_err();
+            assert!(error.to_string().contains("not empty"), "{error:#}");
+        }
+    }
+}

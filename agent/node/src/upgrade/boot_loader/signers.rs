@@ -1,0 +1,171 @@
+//! Whether firmware that starts only what is signed would start a kernel image. It is asked before one is written: each that is refused
+//! costs three restarts. Only names are compared, and the firmware itself judges the signature.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use machine_pki::subject;
+
+use super::esp::secure_boot;
+use crate::host::firmware::variable;
+
+/// Whom the firmware believes, and whom a boot loader before ours does: lists of certificates.
+const KNOWN: [&str; 2] = [
+    "db-d719b2cb-3d3a-4596-a3bc-dad00e67656f",
+    "MokListRT-605dab50-e046-4300-abb6-3dd810dd8b23",
+];
+
+/// What a list of X.509 certificates begins with.
+const CERTIFICATES: [u8; 16] = [
+    0xa1, 0x59, 0xc0, 0xa5, 0xe4, 0x94, 0xa7, 0x4a, 0x87, 0xb5, 0xab, 0x15, 0x5c, 0x2b, 0xf0, 0x72,
+];
+
+/// Before each certificate of a list: whose it is.
+const OWNER: usize = 16;
+
+/// The most that an image's signatures may be.
+const LONGEST: u32 = 1 << 20;
+
+/// Refuses an image that nobody has signed whom this machine's firmware believes. Where that cannot be told of the one that runs, either, it
+/// is tried.
+pub fn judge(image: &Path, running: &Path) -> anyhow::Result<()> {
+    if !secure_boot() {
+        return Ok(());
+    }
+    let lists = KNOWN.iter().filter_map(|name| variable(name));
+    let known: Vec<_> = lists.flat_map(|list| certificates(&list)).collect();
+    let read = |path: &Path| {
+        signatures(path).with_context(|| format!("read the signatures of {}", path.display()))
+    };
+    let (new, running) = (read(image)?, read(running)?);
+    let names: Vec<_> = known.iter().filter_map(|der| subject(der)).collect();
+    ensure!(
+        fits(&names, &new, &running),
+        "this machine's firmware starts only what is signed by {}, and nobody of them has signed the release's kernel image: make the \
+         release with that key",
+        names
+            .iter()
+            .map(|(name, _)| name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+    );
+    Ok(())
+}
+
+/// `known`: names, for people and as signatures have them.
+fn fits(known: &[(String, Vec<u8>)], new: &[u8], running: &[u8]) -> bool {
+    let by_one = |signatures: &[u8]| {
+        let has = |name: &[u8]| signatures.windows(name.len()).any(|part| part == name);
+        known.iter().any(|(_, name)| !name.is_empty() && has(name))
+    };
+    by_one(new) || !by_one(running)
+}
+
+/// Those of a variable (UEFI, 32.4.1): lists one after the other, each of entries of one length.
+fn certificates(mut lists: &[u8]) -> Vec<Vec<u8>> {
+    let number = |at: usize, bytes: &[u8]| {
+        let bytes = bytes.get(at..at + 4)?.try_into().ok()?;
+        usize::try_from(u32::from_le_bytes(bytes)).ok()
+    };
+    let mut found = Vec::new();
+    while let (Some(length), Some(header), Some(entry)) =
+        (number(16, lists), number(20, lists), number(24, lists))
+    {
+        let Some((list, rest)) = lists.split_at_checked(length).filter(|_| length >= 28) else {
+            break;
+        };
+        if list.starts_with(&CERTIFICATES) && entry > OWNER {
+            let entries = list.get(28 + header..).unwrap_or_default();
+            let entries = entries.chunks_exact(entry);
+            found.extend(entries.map(|entry| entry[OWNER..].to_vec()));
+        }
+        lists = rest;
+    }
+    found
+}
+
+/// The signatures of a program for firmware; none where it has none.
+fn signatures(image: &Path) -> anyhow::Result<Vec<u8>> {
+    let file = File::open(image)?;
+    let number = |at: u64| -> anyhow::Result<u32> {
+        let mut bytes = [0; 4];
+        file.read_exact_at(&mut bytes, at)?;
+        Ok(u32::from_le_bytes(bytes))
+    };
+    // Behind its four letters and twenty bytes of header: the fifth of the places that 64-bit programs have at byte 112.
+    let place = u64::from(number(0x3c)?) + 24 + 112 + 4 * 8;
+    let (at, length) = (number(place)?, number(place + 4)?);
+    ensure!(length <= LONGEST, "they have {length} bytes");
+    let mut bytes = vec![0; length as usize];
+    file.read_exact_at(&mut bytes, at.into())?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use machine_pki::{Authority, AuthorityKind};
+    use rustls_pki_types::CertificateDer;
+    use rustls_pki_types::pem::PemObject;
+
+    use super::*;
+
+    fn list(kind: &[u8; 16], entries: &[&[u8]]) -> Vec<u8> {
+        let entry = OWNER + entries[0].len();
+        let mut bytes = kind.to_vec();
+        for number in [28 + entry * entries.len(), 0, entry] {
+            bytes.extend(u32::try_from(number).unwrap().to_le_bytes());
+        }
+        for content in entries {
+            bytes.extend([9; OWNER]);
+            bytes.extend(*content);
+        }
+        bytes
+    }
+
+    #[test]
+    fn an_image_is_refused_that_nobody_signed_whom_the_firmware_believes() {
+        let der = |kind| {
+            let authority = Authority::generate(kind, SystemTime::now()).unwrap();
+            CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes())
+                .unwrap()
+                .to_vec()
+        };
+        let (owner, stranger) = (der(AuthorityKind::Kubernetes), der(AuthorityKind::Etcd));
+        let variable = [
+            list(&[1; 16], &[&[0; 32], &[1; 32]]),
+            list(&CERTIFICATES, &[&owner]),
+        ]
+        .concat();
+        let found = certificates(&variable);
+        assert_eq!(found, std::slice::from_ref(&owner));
+        assert_eq!(certificates(&variable[..variable.len() - 1]).len(), 0);
+        let names: Vec<_> = found.iter().filter_map(|der| subject(der)).collect();
+        assert_eq!(names[0].0, "kubernetes");
+        let by = |der: &[u8]| [b"any", der, b"thing"].concat();
+        assert!(fits(&names, &by(&owner), &by(&owner)));
+        assert!(!fits(&names, &by(&stranger), &by(&owner)));
+        assert!(!fits(&names, b"", &by(&owner)));
+        // Its digest may be known, or a name that is written in another way.
+        assert!(fits(&names, &by(&stranger), &by(&stranger)));
+        assert!(fits(&[], b"", b""));
+    }
+
+    #[test]
+    fn signatures_are_where_the_image_says() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("image");
+        let mut bytes = vec![0; 512];
+        bytes[0x3c] = 0x40;
+        bytes[0x40 + 168..][..4].copy_from_slice(&500_u32.to_le_bytes());
+        bytes[0x40 + 172] = 12;
+        bytes[500..].fill(7);
+        crate::durable::replace(&path, &bytes, 0o600).unwrap();
+        assert_eq!(signatures(&path).unwrap(), [7; 12]);
+        crate::durable::replace(&path, &bytes[..505], 0o600).unwrap();
+        assert!(signatures(&path).is_err(), "cut off");
+    }
+}

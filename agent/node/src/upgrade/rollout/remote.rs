@@ -1,0 +1,477 @@
+//! Other machines, asked and ordered as an administrator would: by calls that every release with upgrades serves.
+
+mod minors;
+
+use std::error::Error;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::StreamExt;
+use machine_config::{MachineIdentity, Role};
+use machine_pki::leaf::Lifetime;
+use machine_pki::{AuthorityKind, LeafRequest, Usage};
+use machine_plan::digest::digest;
+use machine_plan::release::Version;
+use machine_plan::rollout::{
+    Answer, Asked, Goal, LEASE, Machine, NEEDED, Open, Report, Rollout, State, Trial,
+};
+use machine_plan::stable_text::operation_end_reason;
+use machine_plan::stages::Stage;
+use machined_proto::v1;
+use machined_proto::v1::machine_service_client::MachineServiceClient;
+use machined_proto::v1::prepare_upgrade_request::Part;
+use machined_proto::v1::rollout_service_client::RolloutServiceClient;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::kept::{Changing, Kept, Release};
+use crate::host::journal::clipped;
+use crate::ledger::Entry;
+use crate::pki::{certs, signer};
+
+/// For a question, with connecting.
+const ASKED: Duration = Duration::from_secs(15);
+
+/// For an order: it has arrived or is given up before another leader could begin.
+const ORDERED: Duration = Duration::from_secs(LEASE.as_secs() / 2);
+
+/// Between two words of a machine that is being prepared, and until it is.
+const PREPARING: Duration = Duration::from_secs(600);
+const PREPARED: Duration = Duration::from_secs(3600);
+
+/// Which machine, and where.
+pub type At<'a> = (&'a str, Role, Option<IpAddr>);
+
+/// The cluster's machines, for a control plane.
+#[derive(Clone)]
+pub struct Machines {
+    entry: Arc<Entry>,
+    own: Arc<MachineIdentity>,
+}
+
+fn at(machine: &Machine) -> At<'_> {
+    (&machine.name, machine.role, machine.address)
+}
+
+impl Machines {
+    /// With a certificate that is made for it, and stays in memory. Audit logs have its name.
+    pub fn new(entry: &Arc<Entry>) -> Result<Self, String> {
+        let secrets = entry
+            .bundle
+            .secrets
+            .as_ref()
+            .ok_or("the document in force has no secrets")?;
+        let request = LeafRequest {
+            common_name: "rollout".to_owned(),
+            organizations: vec!["machined:admin".to_owned()],
+            usage: Usage::Client,
+            dns: [].into(),
+            ips: [].into(),
+            lifetime: Lifetime::MACHINE_API,
+        };
+        let issued =
+            certs::authority(secrets, AuthorityKind::Machine)?.issue(&request, SystemTime::now());
+        let issued = issued.map_err(|e| crate::error::chain(&e))?;
+        let own = MachineIdentity {
+            certificate: issued.certificate_pem,
+            key: issued.key,
+        };
+        Ok(Self {
+            entry: Arc::clone(entry),
+            own: Arc::new(own),
+        })
+    }
+
+    /// A node has to show its name, for it says itself where it is. Machines of role `etcd` are where the config says.
+    async fn connect(&self, (name, role, address): At<'_>) -> Result<Channel, String> {
+        let address = address.ok_or("its node has no InternalIP")?.to_string();
+        let secrets = self
+            .entry
+            .bundle
+            .secrets
+            .as_ref()
+            .ok_or("the document in force has no secrets")?;
+        let name = if role.has_node() { name } else { &address };
+        let link =
+            signer::connect_to(name, (&address, machined_proto::PORT), secrets, &self.own).await;
+        link.map(|link| link.channel).map_err(|e| format!("{e:#}"))
+    }
+
+    async fn client(&self, at: At<'_>) -> Result<MachineServiceClient<Channel>, String> {
+        Ok(MachineServiceClient::new(self.connect(at).await?)
+            .max_decoding_message_size(machined_proto::MESSAGE_LIMIT))
+    }
+
+    /// The config's machines of role `etcd`, by the names that are known, that they say, or else by their addresses.
+    pub async fn of_etcd(&self, known: &[Machine]) -> Vec<(String, IpAddr)> {
+        let named = async |address: IpAddr| {
+            let known = known.iter().find(|one| {
+                one.role == Role::Etcd
+                    && one.address == Some(address)
+                    && one.name != address.to_string()
+            });
+            let asked = async {
+                let mut client = self.client(("", Role::Etcd, Some(address))).await?;
+                Ok(clipped(
+                    &client
+                        .version(v1::VersionRequest {})
+                        .await
+                        .map_err(told)?
+                        .into_inner()
+                        .hostname,
+                    253,
+                ))
+            };
+            let name = match known {
+                Some(known) => known.name.clone(),
+                None => within(ASKED, asked)
+                    .await
+                    .unwrap_or_else(|_| address.to_string()),
+            };
+            (name, address)
+        };
+        let addresses = self.entry.bundle.config.etcd_members().unwrap_or_default();
+        futures_util::future::join_all(addresses.iter().copied().map(named)).await
+    }
+
+    /// What it says of itself; with its minors where the rollout `raises` any.
+    pub async fn report(&self, machine: &Machine, raises: bool) -> Result<Report, String> {
+        within(ASKED, async {
+            let mut client = self.client(at(machine)).await?;
+            let mut report = ask(&mut client, at(machine)).await?;
+            if raises {
+                report.minors = minors::ask(&mut client).await?;
+            }
+            if matches!(machine.state, State::Upgrading { .. }) && report.order.is_none() {
+                report.called_off = called_off(&mut client).await;
+            }
+            Ok(report)
+        })
+        .await
+    }
+
+    /// The same, with what it has against a release and against later minors.
+    pub async fn judge(
+        &self,
+        at: At<'_>,
+        release: Option<(&v1::UpgradeWish, Version)>,
+        goal: &Goal,
+    ) -> Asked {
+        within(ORDERED, async {
+            let mut client = self.client(at).await?;
+            let mut report = ask(&mut client, at).await?;
+            report.minors = minors::ask(&mut client).await?;
+            let mut refused = match release {
+                Some((head, version)) => {
+                    against(&mut client, head, report.running == version).await?
+                }
+                None => Vec::new(),
+            };
+            for raise in goal
+                .ends()
+                .filter(|raise| report.minors.is_some() && raise.part.is_of(at.1))
+            {
+                refused.extend(minors::against(&mut client, raise).await?);
+            }
+            Ok((report, refused))
+        })
+        .await
+    }
+
+    /// Whether a machine's agent reports this feature.
+    pub async fn supports(&self, at: At<'_>, feature: &str) -> Result<bool, String> {
+        within(ASKED, async {
+            let version = self.client(at).await?.version(v1::VersionRequest {}).await;
+            let features = version.map_err(told)?.into_inner().features;
+            Ok(features.iter().any(|reported| reported == feature))
+        })
+        .await
+    }
+
+    /// Puts the release beside its system. A copy that proves to be damaged is forgotten, and fetched anew.
+    pub async fn prepare(
+        &self,
+        machine: &Machine,
+        (kept, release): (&Kept, Release),
+        generation: u64,
+    ) -> Answer {
+        let prepared = async {
+            let begun = async {
+                self.client(at(machine))
+                    .await?
+                    .prepare_upgrade(release.stream())
+                    .await
+                    .map_err(told)
+            };
+            let mut answers = within(ORDERED, begun).await?.into_inner();
+            loop {
+                return match within(PREPARING, async { Ok(answers.message().await) }).await? {
+                    Ok(Some(answer)) if !answer.refused.is_empty() => {
+                        Ok(Answer::Refused(answer.refused.join("; ")))
+                    }
+                    Ok(Some(answer)) if answer.percent >= 100 => Ok(Answer::Prepared(generation)),
+                    Ok(Some(_)) => continue,
+                    Ok(None) => Err("it said no more".to_owned()),
+                    Err(status) if status.code() == Code::FailedPrecondition => {
+                        Ok(Answer::Refused(told(status)))
+                    }
+                    Err(status) => {
+                        if status.code() == Code::InvalidArgument {
+                            kept.forget_if_damaged().await;
+                        }
+                        Err(told(status))
+                    }
+                };
+            }
+        };
+        within(PREPARED, prepared)
+            .await
+            .unwrap_or_else(|why| Answer::NotNow(format!("it did not get the release: {why}")))
+    }
+
+    /// Orders it to restart with the rollout's version.
+    pub async fn upgrade(&self, machine: &Machine, rollout: &Rollout) -> Answer {
+        let request = v1::UpgradeRequest {
+            version: rollout.version.to_string(),
+            drain_seconds: rollout.options.drain_seconds,
+            budget_seconds: rollout.options.budget_seconds,
+            max_grace_seconds: rollout.options.max_grace_seconds,
+            force: false,
+            strict_drain: true,
+            rollback: false,
+        };
+        let ordered = async {
+            self.client(at(machine))
+                .await?
+                .upgrade(request)
+                .await
+                .map_err(told)
+        };
+        match within(ORDERED, ordered).await {
+            Ok(_) => Answer::Accepted,
+            Err(why) => Answer::NotNow(format!("it does not take the order: {why}")),
+        }
+    }
+
+    /// Calls that order off, unless it is too late.
+    pub async fn call_off(&self, machine: &Machine, order: String) -> Result<(), String> {
+        let asked = async {
+            self.client(at(machine))
+                .await?
+                .cancel_order(v1::CancelOrderRequest { order })
+                .await
+                .map_err(told)
+        };
+        within(ORDERED, asked).await.map(drop)
+    }
+
+    /// Gets the release whose manifest has this digest from another control plane.
+    pub async fn fetch(
+        &self,
+        from: &Machine,
+        wanted: &str,
+        changing: &Changing,
+    ) -> Result<(), String> {
+        let begun = async {
+            let request = v1::GetReleaseRequest {
+                digest: wanted.to_owned(),
+            };
+            let mut client = RolloutServiceClient::new(self.connect(at(from)).await?);
+            let mut parts = client
+                .get_release(request)
+                .await
+                .map_err(told)?
+                .into_inner();
+            match parts
+                .message()
+                .await
+                .map_err(told)?
+                .and_then(|first| first.part)
+            {
+                Some(Part::Wish(head)) if digest(&head.manifest) == wanted => Ok((head, parts)),
+                _ => Err("it has sent another release".to_owned()),
+            }
+        };
+        let (head, parts) = within(ASKED, begun).await?;
+        changing
+            .receive(
+                &head,
+                parts.map(|part| part.map(crate::upgrade::release::blob)),
+                drop,
+            )
+            .await
+            .map_err(told)
+    }
+}
+
+/// Also one that `runs` it is asked: whose signature it has is judged first.
+async fn against(
+    client: &mut MachineServiceClient<Channel>,
+    head: &v1::UpgradeWish,
+    runs: bool,
+) -> Result<Vec<String>, String> {
+    let wish = v1::UpgradeWish {
+        dry_run: true,
+        ..head.clone()
+    };
+    let wish = v1::PrepareUpgradeRequest {
+        part: Some(Part::Wish(wish)),
+    };
+    match client
+        .prepare_upgrade(futures_util::stream::iter([wish]))
+        .await
+    {
+        Ok(_) if runs => Ok(Vec::new()),
+        Ok(answers) => Ok(answers
+            .into_inner()
+            .message()
+            .await
+            .map_err(told)?
+            .unwrap_or_default()
+            .refused),
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::FailedPrecondition | Code::InvalidArgument
+            ) =>
+        {
+            Ok(vec![told(status)])
+        }
+        Err(status) => Err(told(status)),
+    }
+}
+
+async fn within<T>(
+    time: Duration,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let done = tokio::time::timeout(time, Box::pin(work)).await;
+    done.unwrap_or_else(|_| Err(format!("nothing came within {} s", time.as_secs())))
+}
+
+fn told(status: Status) -> String {
+    match status.source() {
+        // No machine has said this.
+        Some(_) => "the connection broke".to_owned(),
+        None => status.message().to_owned(),
+    }
+}
+
+async fn ask(
+    client: &mut MachineServiceClient<Channel>,
+    (name, role, _): At<'_>,
+) -> Result<Report, String> {
+    let boot = client
+        .version(v1::VersionRequest {})
+        .await
+        .map_err(told)?
+        .into_inner()
+        .boot_id;
+    let status = client
+        .status(v1::StatusRequest {})
+        .await
+        .map_err(told)?
+        .into_inner();
+    if status.hostname != name || status.role != role.as_str() {
+        return Err(format!(
+            "who answers there is the {} {}",
+            status.role, status.hostname
+        ));
+    }
+    report(&boot, status)
+}
+
+fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
+    let system = status
+        .system
+        .ok_or("its system cannot be upgraded in place")?;
+    let stage = |stage: Stage| status.stages.iter().find(|one| one.name == stage.word());
+    let unsettled = |one: &&v1::Stage| one.verdict != "settled";
+    let mut lacks = NEEDED.into_iter().filter_map(stage).find(unsettled);
+    // What holds it says why.
+    if lacks.is_some_and(|one| one.verdict == "held") {
+        lacks = status.stages.iter().find(unsettled);
+    }
+    Ok(Report {
+        boot: clipped(boot, 64),
+        generation: status.generation,
+        running: system.running.parse()?,
+        other: system.other.parse().ok(),
+        trial: match (system.state.as_str(), system.tried.parse()) {
+            ("trying", _) => Trial::Trying(system.message),
+            ("went-back", Ok(version)) => Trial::WentBack(version, system.message),
+            _ => Trial::Over,
+        },
+        order: status.order.map(|order| Open {
+            upgrade: order.verb == "upgrade",
+            progress: stage(Stage::Order)
+                .map(|stage| stage.message.replace(&format!(" ({})", order.id), ""))
+                .unwrap_or_default(),
+            id: order.id,
+        }),
+        called_off: None,
+        minors: None,
+        lacks: match status.looked_at == status.generation {
+            true => lacks.map(|stage| format!("{}: {}", stage.name, stage.message)),
+            false => Some("its agent has not looked at its config yet".to_owned()),
+        },
+    })
+}
+
+async fn called_off(client: &mut MachineServiceClient<Channel>) -> Option<String> {
+    let mut events = client
+        .events(v1::EventsRequest::default())
+        .await
+        .ok()?
+        .into_inner();
+    let mut last = None;
+    while let Ok(Some(event)) = events.message().await {
+        if event.kind == "order" && matches!(event.object.as_str(), "upgrade" | "reboot") {
+            last = operation_end_reason(&event.message).map(str::to_owned);
+        }
+    }
+    last
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lacks(stages: &[(&str, &str)], looked_at: u64) -> Option<String> {
+        let stage = |(name, verdict): &(&str, &str)| v1::Stage {
+            name: (*name).to_owned(),
+            verdict: (*verdict).to_owned(),
+            message: "why".to_owned(),
+            ..Default::default()
+        };
+        let status = v1::StatusResponse {
+            generation: 2,
+            looked_at,
+            stages: stages.iter().map(stage).collect(),
+            system: Some(v1::SystemVersions {
+                running: "1.1.0".to_owned(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        report("boot", status).unwrap().lacks
+    }
+
+    #[test]
+    fn a_machine_lacks_what_the_others_count_on() {
+        assert_eq!(
+            lacks(&[("ready", "settled"), ("backup", "failed")], 2),
+            None
+        );
+        assert_eq!(
+            lacks(&[("ready", "settled"), ("turn", "blocked")], 2).unwrap(),
+            "turn: why"
+        );
+        assert_eq!(
+            lacks(&[("host", "failed"), ("etcd", "held")], 2).unwrap(),
+            "host: why"
+        );
+        assert!(lacks(&[], 0).unwrap().contains("has not looked"));
+    }
+}

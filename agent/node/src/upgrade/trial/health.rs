@@ -1,0 +1,158 @@
+//! Runs the health checks that are compared before and after an upgrade.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use machine_config::MachineConfig;
+use machine_plan::observed::Probe;
+use machine_plan::render::{API_PORT, ETCD_CLIENT_PORT};
+use machine_plan::trial::{API_SERVER, ETCD, HealthSample, KUBELET, MACHINE_API, Works};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::time::timeout;
+
+use crate::host::systemd::Systemd;
+use crate::kube::Kube;
+use crate::ledger::{Entry, Ledger};
+use crate::network::reachability;
+use crate::{etcd, facts};
+
+pub(super) const AGENT: &str = "machined.service";
+
+/// The units that have to run if they ran before.
+const UNITS: [&str; 4] = [
+    "containerd.service",
+    "etcd.service",
+    "kubelet.service",
+    AGENT,
+];
+
+/// The agent sets kubelet's `healthzPort`, and a config cannot change it.
+const KUBELET_HEALTH_PORT: u16 = 10248;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checks the machine's health once. Without a ledger, the control plane counts as unhealthy.
+pub async fn sample(ledger: Option<&Ledger>) -> HealthSample {
+    let entry = ledger.and_then(Ledger::current);
+    let neighbours = async {
+        match ledger {
+            Some(ledger) => reachability::witnesses(ledger).await,
+            None => reachability::gateways().await,
+        }
+    };
+    let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let systemd = Systemd::default();
+    let (heard, units, etcd_listens, api_listens, machine_api, kubelet, control_plane) = tokio::join!(
+        Box::pin(neighbours),
+        Box::pin(systemd.units(&UNITS)),
+        accepts_connections(local(ETCD_CLIENT_PORT)),
+        accepts_connections(local(API_PORT)),
+        serves_connections(local(machined_proto::PORT)),
+        etcd::http_check(local(KUBELET_HEALTH_PORT), "/healthz"),
+        Box::pin(control_plane(entry.as_deref())),
+    );
+    let units = || {
+        UNITS
+            .iter()
+            .zip(&units)
+            .filter_map(|(name, unit)| Some((*name, unit.seen()?)))
+    };
+    HealthSample {
+        works: Works {
+            heard,
+            units: names(units().map(|(name, unit)| (name, unit.active_state == "active"))),
+            serves: names([(ETCD, etcd_listens), (API_SERVER, api_listens)]),
+            healthy: Some(names([
+                (MACHINE_API, machine_api),
+                (KUBELET, kubelet.seen().is_some()),
+                (ETCD, control_plane.etcd_healthy),
+                (API_SERVER, control_plane.api_server_ready),
+            ])),
+        },
+        restarts: units()
+            .map(|(name, unit)| (name.to_owned(), unit.restarts))
+            .collect(),
+        etcd_lacks_quorum: control_plane.etcd_lacks_quorum,
+    }
+}
+
+fn names<'a>(checks: impl IntoIterator<Item = (&'a str, bool)>) -> BTreeSet<String> {
+    let passed = checks.into_iter().filter(|(_, passed)| *passed);
+    passed.map(|(name, _)| name.to_owned()).collect()
+}
+
+#[derive(Default)]
+struct ControlPlaneHealth {
+    etcd_healthy: bool,
+    etcd_lacks_quorum: bool,
+    api_server_ready: bool,
+}
+
+async fn control_plane(entry: Option<&Entry>) -> ControlPlaneHealth {
+    let Some(entry) = entry else {
+        return ControlPlaneHealth::default();
+    };
+    let config = &entry.bundle.config;
+    let mut health = ControlPlaneHealth::default();
+    if config.has_etcd_member() {
+        let member = etcd::ask(etcd::loopback(facts::look(config).node_ip)).await;
+        health.etcd_healthy = member.seen().is_some();
+        // A member that listens and is unhealthy may be waiting for the others.
+        health.etcd_lacks_quorum = matches!(member, Probe::Unreadable(_));
+    } else if config.etcd_is_elsewhere() {
+        health.etcd_lacks_quorum = !remote_majority_listens(config).await;
+    }
+    if config.role().is_control_plane() {
+        let (kube, access) = (Kube::default(), crate::kube::access::access(entry));
+        let ready = timeout(ANSWER_TIMEOUT, kube.ready(&access)).await;
+        health.api_server_ready = ready.is_ok_and(|ready| ready.seen().is_some());
+    }
+    health
+}
+
+async fn remote_majority_listens(config: &MachineConfig) -> bool {
+    let machines = config.etcd_members().unwrap_or_default().iter();
+    let machines = machines.map(|ip| SocketAddr::new(*ip, ETCD_CLIENT_PORT).to_string());
+    let external = config.external_etcd().unwrap_or_default().iter();
+    let members = machines.chain(external.map(ToString::to_string));
+    let answers = join_all(members.map(accepts_connections)).await;
+    2 * answers.iter().filter(|listens| **listens).count() > answers.len()
+}
+
+async fn accepts_connections(address: impl ToSocketAddrs) -> bool {
+    matches!(
+        timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await,
+        Ok(Ok(_))
+    )
+}
+
+/// Whether the server reacts to a connection that ends at once. The kernel accepts connections even for a process that hangs.
+async fn serves_connections(address: SocketAddr) -> bool {
+    let exchange = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.shutdown().await?;
+        // An alert, the end of the stream and a reset all come from the process.
+        let _ = stream.read(&mut [0]).await;
+        std::io::Result::Ok(())
+    };
+    matches!(timeout(ANSWER_TIMEOUT, exchange).await, Ok(Ok(())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_open_port_is_healthy_only_if_its_process_handles_connections() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = async { drop(listener.accept().await) };
+        assert!(tokio::join!(serves_connections(address), server).0);
+        assert!(accepts_connections(address).await);
+        assert!(!serves_connections(address).await);
+    }
+}
