@@ -138,9 +138,10 @@ fn machinectl_ends(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<R
     // A machine that is emulated here has as much of its own time for an answer as any other.
     let patience = format!("--request-timeout={:.0}s", 30.0 * factor());
     let told = args.contains(&"--request-timeout");
-    let args = match told {
-        true => args.to_vec(),
-        false => [args, &[&patience]].concat(),
+    let args = if told {
+        args.to_vec()
+    } else {
+        [args, &[&patience]].concat()
     };
     run(&binary("MACHINECTL", "machinectl")?, &args, &env, seconds)
 }
@@ -212,9 +213,10 @@ fn spare(config: &Path) -> anyhow::Result<()> {
         let there = format!("\n  {component}:\n");
         let argument = format!("    extraArgs: [{{name: {name}, value: \"false\"}}]\n");
         let before = text.clone();
-        text = match text.contains(&there) {
-            true => text.replacen(&there, &format!("{there}{argument}"), 1),
-            false => text.replacen("\ncluster:\n", &format!("\ncluster:{there}{argument}"), 1),
+        text = if text.contains(&there) {
+            text.replacen(&there, &format!("{there}{argument}"), 1)
+        } else {
+            text.replacen("\ncluster:\n", &format!("\ncluster:{there}{argument}"), 1)
         };
         anyhow::ensure!(text != before, "the config has changed its shape");
     }

@@ -60,10 +60,11 @@ pub(crate) fn accelerator() -> &'static [&'static str] {
 
 /// The same for a machine that begins with its firmware, which polls: in a time of its own that takes minutes.
 pub(crate) fn accelerator_of_firmware() -> &'static [&'static str] {
-    match emulated() {
+    if emulated() {
         // With two emulated processors, the kernel sometimes stalls for good while it starts the second.
-        true => &["-accel", "tcg", "-smp", "1", "-cpu", EMULATED],
-        false => accelerator(),
+        &["-accel", "tcg", "-smp", "1", "-cpu", EMULATED]
+    } else {
+        accelerator()
     }
 }
 

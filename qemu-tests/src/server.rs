@@ -83,9 +83,10 @@ impl Server {
         let mut words: Vec<String> = words.map(str::to_owned).collect();
         if let Some(stick) = &self.stick {
             // A medium is no disk of QEMU's own kind, and nobody writes to it.
-            let plain = match stick.extension().is_some_and(|kind| kind == "iso") {
-                true => ",format=raw,snapshot=on",
-                false => "",
+            let plain = if stick.extension().is_some_and(|kind| kind == "iso") {
+                ",format=raw,snapshot=on"
+            } else {
+                ""
             };
             let drive = format!("if=none,id=stick,file={}{plain}", stick.display());
             let device = "usb-storage,drive=stick,bootindex=2";

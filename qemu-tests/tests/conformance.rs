@@ -29,13 +29,17 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
         .into_iter()
         .partition(|test| emulated() && without_pods.contains(test));
     let (api, rest) = std::thread::scope(|threads| {
-        let api = threads.spawn(|| match api.is_empty() {
-            true => Ok(()),
-            false => on_namespaces((DOUBLE, &["cp1"]), &suite, &api, &results),
+        let api = threads.spawn(|| {
+            if api.is_empty() {
+                Ok(())
+            } else {
+                on_namespaces((DOUBLE, &["cp1"]), &suite, &api, &results)
+            }
         });
-        let rest = match rest.is_empty() {
-            true => Ok(()),
-            false => on_booted(("conformance", &image), &suite, &rest, &results),
+        let rest = if rest.is_empty() {
+            Ok(())
+        } else {
+            on_booted(("conformance", &image), &suite, &rest, &results)
         };
         (api.join().unwrap_or_else(|why| resume_unwind(why)), rest)
     });

@@ -159,9 +159,10 @@ fn enrol(
         spec.mac()
     );
     let serving = "machine:\n  kubelet: {extraConfig: {serverTLSBootstrap: true}}\n";
-    let serving = match text.contains("\n  role: worker\n") {
-        true => serving,
-        false => "machine:\n",
+    let serving = if text.contains("\n  role: worker\n") {
+        serving
+    } else {
+        "machine:\n"
     };
     let with_cards = text.replacen("machine:\n", &cards, 1);
     let with_cards = with_cards.replacen("machine:\n", serving, 1);

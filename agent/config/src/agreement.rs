@@ -106,9 +106,10 @@ const fn addon(addon: &NetworkAddon) -> &'static str {
 
 // Each node has what its mode needs, and clears away what one that is off has left.
 fn proxy(proxy: &Proxy) -> String {
-    match proxy.enabled {
-        true => proxy.mode.to_string(),
-        false => "off".to_owned(),
+    if proxy.enabled {
+        proxy.mode.to_string()
+    } else {
+        "off".to_owned()
     }
 }
 

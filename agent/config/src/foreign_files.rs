@@ -186,13 +186,14 @@ pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
     }
     if !version.is_empty() {
         let object = document.get("metadata").is_some() && text("kind").is_some();
-        return match object && !version.starts_with("machined/") {
-            true => of_kind(
+        return if object && !version.starts_with("machined/") {
+            of_kind(
                 ForeignKind::KubernetesObject,
                 "is an object of Kubernetes",
                 "kubectl apply -f FILE, or its text in cluster.extraManifests",
-            ),
-            false => None,
+            )
+        } else {
+            None
         };
     }
     if text("kind").is_some() {

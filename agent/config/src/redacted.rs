@@ -28,9 +28,10 @@ pub fn without_redacted_secrets(bytes: &[u8]) -> Option<String> {
     let from = before.iter().rposition(begins).unwrap_or(0);
     let to = after.iter().position(begins);
     let to = to.map_or(lines.len(), |index| node.place.line + index);
-    let blank = match to < lines.len() {
-        true => "\n".repeat(to - from),
-        false => String::new(),
+    let blank = if to < lines.len() {
+        "\n".repeat(to - from)
+    } else {
+        String::new()
     };
     Some([lines[..from].concat(), blank, lines[to..].concat()].concat())
 }
@@ -180,12 +181,13 @@ mod tests {
         // One that was written in again does not make the others real.
         let (machine, _) = whole.split_once("\n---\n").unwrap();
         let token = "encryptionKey: <redacted>";
-        let some = whole
-            .lines()
-            .map(|line| match line.starts_with("encryptionKey:") {
-                true => token,
-                false => line,
-            });
+        let some = whole.lines().map(|line| {
+            if line.starts_with("encryptionKey:") {
+                token
+            } else {
+                line
+            }
+        });
         let some = some.collect::<Vec<_>>().join("\n");
         assert!(some.contains(token) && some.starts_with(machine));
         assert_eq!(without_redacted_secrets(some.as_bytes()), None);

@@ -304,14 +304,15 @@ fn readable_later(config: &MachineConfig) -> Option<String> {
     let store = config.etcd_backup()?.store.as_ref()?;
     let recipients = &store.recipients;
     let before = |one: &String| !one.starts_with(POST_QUANTUM);
-    match recipients.is_empty() {
-        true => Some(
+    if recipients.is_empty() {
+        Some(
             "cluster.etcd.backup.s3 has no recipients: who reads the bucket has every Secret of the cluster"
                 .to_owned(),
-        ),
-        false => recipients.iter().any(before).then(|| {
+        )
+    } else {
+        recipients.iter().any(before).then(|| {
             "cluster.etcd.backup.s3.recipients are keys that do not outlast quantum computers: age-keygen -pq makes others"
                 .to_owned()
-        }),
+        })
     }
 }

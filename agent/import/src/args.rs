@@ -31,9 +31,10 @@ pub(super) fn read(item: Option<Item>, account: &mut Account) -> Vec<Written> {
             // Talos writes a list where an argument is there several times.
             let several =
                 account.many && matches!(item.node.body, machine_config::syntax::Body::List(_));
-            let items = match several {
-                true => account.entries(Some(item)),
-                false => vec![item],
+            let items = if several {
+                account.entries(Some(item))
+            } else {
+                vec![item]
             };
             for item in items {
                 if let Some(value) = value(&item, account) {
@@ -188,12 +189,13 @@ pub(super) fn component(
             && (lost || files::lacks(program, arg, &volumes.kept));
         if reads {
             // A folder below it is written to.
-            let instead = match Path::new(&arg.value).starts_with("/usr") {
-                true => INSTEAD.to_owned(),
-                false => format!(
+            let instead = if Path::new(&arg.value).starts_with("/usr") {
+                INSTEAD.to_owned()
+            } else {
+                format!(
                     "say --file {}=FILE with what is in it, or leave it out",
                     arg.value
-                ),
+                )
             };
             account.leave(&arg.item.origin, "names a file of the old machine", instead);
             left.push((arg.name.clone(), arg.value.clone()));
@@ -224,9 +226,10 @@ pub(super) fn component(
         environment,
         &[],
         "is an environment, which components get none of",
-        match proxies {
-            true => "machine.proxy says it for the whole machine",
-            false => "use extraArgs where the program has one for it",
+        if proxies {
+            "machine.proxy says it for the whole machine"
+        } else {
+            "use extraArgs where the program has one for it"
         },
     );
 }

@@ -173,9 +173,10 @@ fn networking(section: &mut Section, words: &Words, account: &mut Account) {
         for name in ["podSubnet", "serviceSubnet"] {
             let to = at(&["cluster", "networking", name]);
             let item = section.take(name);
-            match name == "podSubnet" && words.pod_subnet.is_some() {
-                true => account.carry(item, to),
-                false => ranges::carry(item, to, account),
+            if name == "podSubnet" && words.pod_subnet.is_some() {
+                account.carry(item, to)
+            } else {
+                ranges::carry(item, to, account)
             }
         }
         let domain = at(&["cluster", "networking", "dnsDomain"]);

@@ -95,9 +95,10 @@ pub(super) fn read(sources: &[Source], account: &mut Account) -> Documents {
     }
     // kubeadm reads over objects beside its documents.
     for (origin, fault) in std::mem::take(&mut documents.1) {
-        match documents.0.is_empty() {
-            true => account.refuse(&origin, fault),
-            false => account.leave(&origin, &fault.message, fault.hint.unwrap_or_default()),
+        if documents.0.is_empty() {
+            account.refuse(&origin, fault)
+        } else {
+            account.leave(&origin, &fault.message, fault.hint.unwrap_or_default())
         }
     }
     if documents.0.is_empty() && account.problems.is_empty() {
@@ -166,9 +167,10 @@ pub(super) fn parse(text: &str, file: &str, account: &mut Account) -> Vec<Node> 
     tell(problems, file, account);
     roots.retain(|node| !node.is_nothing());
     for node in &mut roots {
-        match account.many {
-            true => doubled::refuse(node, file, &Path::root(), account),
-            false => doubled::last_counts(node, file, &Path::root(), account),
+        if account.many {
+            doubled::refuse(node, file, &Path::root(), account)
+        } else {
+            doubled::last_counts(node, file, &Path::root(), account)
         }
     }
     roots
@@ -205,9 +207,10 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
             fault.hint =
                 Some("save the content of its write_files as a file, and import that".to_owned());
         }
-        return match kind == ForeignKind::KubernetesObject {
-            true => documents.1.push((whole, fault)),
-            false => account.refuse(&whole, fault),
+        return if kind == ForeignKind::KubernetesObject {
+            documents.1.push((whole, fault))
+        } else {
+            account.refuse(&whole, fault)
         };
     }
     let Body::Map(entries) = &mut node.body else {

@@ -30,9 +30,10 @@ pub(super) fn last_counts(node: &mut Node, file: &str, path: &Path, account: &mu
                 if child.is_nothing() {
                     return false;
                 }
-                let instead = match path.steps().len() == 1 && WHICH.contains(&name.as_str()) {
-                    true => "write --- between two documents",
-                    false => "make one of the two",
+                let instead = if path.steps().len() == 1 && WHICH.contains(&name.as_str()) {
+                    "write --- between two documents"
+                } else {
+                    "make one of the two"
                 };
                 let why = format!("is written again on line {last}, and kubeadm reads that alone");
                 account.leave(&written(file, "", path, key.place), &why, instead);

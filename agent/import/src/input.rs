@@ -187,9 +187,10 @@ impl Section {
                 continue;
             }
             // Nobody reads that many suggestions, and each costs.
-            let near = match account.is_long() {
-                true => None,
-                false => nearest(&name, self.asked.iter().copied()),
+            let near = if account.is_long() {
+                None
+            } else {
+                nearest(&name, self.asked.iter().copied())
             };
             let instead = match near {
                 Some(near) => format!("did you mean {near}?"),

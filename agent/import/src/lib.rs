@@ -248,15 +248,14 @@ fn said(words: &Words, account: &mut Account) {
                 "leads to this machine's own API server at {endpoint}, which always listens on {}",
                 Endpoint::DEFAULT_PORT
             ));
-            let hint = match leads_back(endpoint) {
-                true => {
-                    "say --endpoint: a control plane's address, or that of what is in front of them"
-                        .to_owned()
-                }
-                false => format!(
+            let hint = if leads_back(endpoint) {
+                "say --endpoint: a control plane's address, or that of what is in front of them"
+                    .to_owned()
+            } else {
+                format!(
                     "say --endpoint {} for each of the cluster's machines",
                     endpoint.host()
-                ),
+                )
             };
             account.refuse(&origin, fault.hint(hint));
         }

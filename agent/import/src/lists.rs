@@ -91,9 +91,10 @@ fn judged(draft: &Draft, index: usize, value: Value, probes: &mut usize) -> Opti
 /// Names the word, and says whether others stay.
 fn told(word: &str, (named, stay): (bool, bool), fault: Fault) -> Fault {
     let name = word.split('=').next().unwrap_or(word);
-    let message = match named && !fault.message.contains(name) {
-        true => format!("{name} {}", fault.message),
-        false => fault.message,
+    let message = if named && !fault.message.contains(name) {
+        format!("{name} {}", fault.message)
+    } else {
+        fault.message
     };
     if !stay {
         return Fault { message, ..fault };

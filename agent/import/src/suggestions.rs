@@ -56,9 +56,12 @@ pub(super) fn pods(draft: &Draft) -> String {
 
 /// The built-in network's range, or the next below it that is free.
 fn free(v4: bool, apart: impl Fn(&IpNet) -> bool) -> String {
-    let range = |number: u8| match v4 {
-        true => format!("10.{number}.0.0/16"),
-        false => format!("fd00:10:{number}::/56"),
+    let range = |number: u8| {
+        if v4 {
+            format!("10.{number}.0.0/16")
+        } else {
+            format!("fd00:10:{number}::/56")
+        }
     };
     let is_free = |range: &String| range.parse().is_ok_and(|range| apart(&range));
     let mut all = (0..=244).rev().map(range);

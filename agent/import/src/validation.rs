@@ -205,14 +205,17 @@ fn with_flag((asked, moves): (&Asked, bool), entry: &Entry, fault: Fault) -> Fau
     }
     let text = entry.value.as_str().unwrap_or_default();
     let moves = flag == "--kubernetes-version" && MOVING.iter().any(|word| text.starts_with(word));
-    let message = match is_placeholder(text) {
-        true => "looks like a placeholder that nobody filled in".to_owned(),
-        false if moves => "names whichever version is newest, and a machine needs one".to_owned(),
-        false => fault.message,
+    let message = if is_placeholder(text) {
+        "looks like a placeholder that nobody filled in".to_owned()
+    } else if moves {
+        "names whichever version is newest, and a machine needs one".to_owned()
+    } else {
+        fault.message
     };
-    let hint = match moves {
-        true => format!("say {flag} {}", KubernetesVersion::NEWEST),
-        false => or_say(fault.hint, flag),
+    let hint = if moves {
+        format!("say {flag} {}", KubernetesVersion::NEWEST)
+    } else {
+        or_say(fault.hint, flag)
     };
     Fault::new(message).hint(hint)
 }
@@ -278,9 +281,10 @@ fn unsaid(asked: &Asked, problem: Problem) -> Finding {
         Some((_, message, hint)) => Origin::Nowhere("").finding(Fault::new(*message).hint(*hint)),
         None => {
             let pods = problem.path == at(&PODS).to_string();
-            let hint = match pods && asked.flags.contains(&"--pod-subnet") {
-                true => Some(or_say(problem.hint, "--pod-subnet")),
-                false => problem.hint,
+            let hint = if pods && asked.flags.contains(&"--pod-subnet") {
+                Some(or_say(problem.hint, "--pod-subnet"))
+            } else {
+                problem.hint
             };
             Finding {
                 file: String::new(),

@@ -131,9 +131,10 @@ fn carried(
     let (host, mount, kind) = (text("hostPath"), text("mountPath"), text("pathType"));
     let in_image = |path: &str| path != "/usr" && Path::new(path).starts_with("/usr");
     if in_image(&host) || in_image(&mount) {
-        let instead = match has_authorities(&host) {
-            true => TRUSTED,
-            false => "use a folder below /var",
+        let instead = if has_authorities(&host) {
+            TRUSTED
+        } else {
+            "use a folder below /var"
         };
         let why = "is below /usr, which is the image's: nothing can be made or mounted there";
         account.leave(origin, why, instead);

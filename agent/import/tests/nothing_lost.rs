@@ -198,9 +198,10 @@ fn leaves(value: &Value, path: String, key: &str, found: &mut Vec<(String, Strin
         Value::Object(fields) => {
             for (name, value) in fields {
                 let word = |c: char| c.is_ascii_alphanumeric() || c == '-';
-                let step = match name.chars().all(word) {
-                    true => format!(".{name}"),
-                    false => format!("[{name:?}]"),
+                let step = if name.chars().all(word) {
+                    format!(".{name}")
+                } else {
+                    format!("[{name:?}]")
                 };
                 leaves(value, path.clone() + &step, name, found);
             }
@@ -258,10 +259,11 @@ proptest! {
         let documents = stream(&chosen, &unknown);
         let text: String = documents.iter().map(|(_, d)| format!("---\n{d}\n")).collect();
         let named = documents[0].1["nodeRegistration"]["name"].is_string();
-        let words = match named {
-            true => words("# words: endpoint=api.example"),
-            false => words("# words: endpoint=api.example hostname=cp1"),
-        };
+        let words = if named {
+words("# words: endpoint=api.example")
+} else {
+words("# words: endpoint=api.example hostname=cp1")
+};
         let imported = match kubeadm(&[source("in.yaml", &text)], &words) {
             Ok(imported) => imported,
             Err(refused) => {

@@ -233,9 +233,10 @@ impl Link {
                 .await;
             let body = body.map_err(|error| failed(error.to_string()))?.to_bytes();
             let text = String::from_utf8_lossy(&body).into_owned();
-            match status.is_success() {
-                true => Ok(text),
-                false => Err(failed(format!("{status}: {}", text.trim()))),
+            if status.is_success() {
+                Ok(text)
+            } else {
+                Err(failed(format!("{status}: {}", text.trim())))
             }
         };
         self.in_time(path, asked).await

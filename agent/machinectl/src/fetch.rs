@@ -17,10 +17,11 @@ const KIND: &str = "sha256:";
 /// A digest in its plain form.
 pub fn checked(text: &str) -> Result<String, Failure> {
     let digits = text.strip_prefix(KIND).unwrap_or(text).to_ascii_lowercase();
-    match digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        true => Ok(digits),
-        false => Err(Failure::usage(format!("`{text}` is not a digest"))
-            .next("write sha256: and 64 hexadecimal digits, as sha256sum prints them")),
+    if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        Ok(digits)
+    } else {
+        Err(Failure::usage(format!("`{text}` is not a digest"))
+            .next("write sha256: and 64 hexadecimal digits, as sha256sum prints them"))
     }
 }
 
@@ -31,9 +32,10 @@ pub fn fetched(url: &str, folder: &Path) -> Result<PathBuf, Failure> {
     let mut curl = Command::new("curl");
     curl.args(["--fail", "--location", "--connect-timeout", "30"]);
     // Whoever watches sees how far it is, and what goes wrong.
-    match std::io::stderr().is_terminal() {
-        true => curl.arg("--progress-bar").stderr(Stdio::inherit()),
-        false => curl.args(["--silent", "--show-error"]),
+    if std::io::stderr().is_terminal() {
+        curl.arg("--progress-bar").stderr(Stdio::inherit())
+    } else {
+        curl.args(["--silent", "--show-error"])
     };
     curl.args(["--speed-limit", "1000", "--speed-time", "60", "--output"]);
     ran(curl.arg(&file).arg("--").arg(url), "curl")?;
@@ -53,9 +55,10 @@ pub fn ran(command: &mut Command, name: &str) -> Result<(), Failure> {
         "" => output.status.to_string(),
         why => why.to_owned(),
     };
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(Failure::failed(format!("{name}: {why}"))),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!("{name}: {why}")))
     }
 }
 

@@ -64,9 +64,10 @@ fn place(path: &Path) -> Result<PathBuf, Failure> {
         let message = format!("write {}: {why}", path.display());
         Err(Failure::usage(message).next("choose another name"))
     };
-    let place = match seen.is_symlink() {
-        true => std::fs::canonicalize(path),
-        false => Ok(path.to_owned()),
+    let place = if seen.is_symlink() {
+        std::fs::canonicalize(path)
+    } else {
+        Ok(path.to_owned())
     };
     match place {
         Ok(place) if place.is_file() => Ok(place),
@@ -177,10 +178,11 @@ fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
 }
 
 fn absent(path: &Path, force: bool) -> Result<(), Failure> {
-    match !force && path.symlink_metadata().is_ok() {
-        true => Err(Failure::usage(format!("{} exists already", path.display()))
-            .next("choose another name, or say --force to replace it")),
-        false => Ok(()),
+    if !force && path.symlink_metadata().is_ok() {
+        Err(Failure::usage(format!("{} exists already", path.display()))
+            .next("choose another name, or say --force to replace it"))
+    } else {
+        Ok(())
     }
 }
 

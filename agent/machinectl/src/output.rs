@@ -53,9 +53,10 @@ macro_rules! command {
 pub fn word(text: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./:,=@%+".contains(c);
     // zsh looks for a program behind the sign at the beginning.
-    match !text.is_empty() && !text.starts_with('=') && text.chars().all(plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', "'\\''")),
+    if !text.is_empty() && !text.starts_with('=') && text.chars().all(plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', "'\\''"))
     }
 }
 
@@ -65,9 +66,10 @@ pub fn cause_and_next(message: &str, next: &str) -> (String, String) {
         return (message.to_owned(), next.to_owned());
     };
     let cause = cause.trim_end_matches(|c: char| c == ';' || c.is_whitespace());
-    let next = match next.is_empty() || own.contains(next) {
-        true => own.to_owned(),
-        false => format!("{own}; {next}"),
+    let next = if next.is_empty() || own.contains(next) {
+        own.to_owned()
+    } else {
+        format!("{own}; {next}")
     };
     (cause.to_owned(), next)
 }

@@ -31,10 +31,7 @@ pub struct Session {
 /// The limits that the options set. Who gives a call more time than it has by itself gives it to connecting, too.
 pub fn limits(common: &Common) -> Limits {
     let call = common.request_timeout;
-    let connect = match call > CALL {
-        true => call,
-        false => CONNECT.min(call),
-    };
+    let connect = if call > CALL { call } else { CONNECT.min(call) };
     Limits { connect, call }
 }
 

@@ -33,9 +33,10 @@ pub fn known(
 pub fn signs(words: &[String]) -> Option<Failure> {
     let is_pasted = |text: &&String| text.starts_with(DASHES) || text.contains(QUOTES);
     let pasted = words.iter().skip(1).find(is_pasted)?;
-    let what = match pasted.starts_with(DASHES) {
-        true => "begins with a dash that is no hyphen",
-        false => "has quotes that a shell does not know",
+    let what = if pasted.starts_with(DASHES) {
+        "begins with a dash that is no hyphen"
+    } else {
+        "has quotes that a shell does not know"
     };
     let plain = words.iter().map(|text| {
         let bare = text.trim_start_matches(DASHES);

@@ -34,9 +34,10 @@ pub fn patience(text: &str) -> Result<Duration, String> {
 /// Reads how long a certificate lives: one of less than a minute is over before it is used.
 pub fn lifetime(text: &str) -> Result<Duration, String> {
     let read = duration(text)?;
-    match read < Duration::from_secs(60) {
-        true => Err(format!("`{text}` is less than a minute")),
-        false => Ok(read),
+    if read < Duration::from_secs(60) {
+        Err(format!("`{text}` is less than a minute"))
+    } else {
+        Ok(read)
     }
 }
 

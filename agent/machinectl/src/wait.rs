@@ -211,9 +211,10 @@ fn reached(goal: Goal, status: &StatusResponse) -> Option<Reached> {
                 .conditions
                 .iter()
                 .any(|found| found.name.ends_with("-crash-loop"));
-            let reached = match status.next_boot.is_empty() {
-                true => Reached::Goal,
-                false => Reached::NextBoot,
+            let reached = if status.next_boot.is_empty() {
+                Reached::Goal
+            } else {
+                Reached::NextBoot
             };
             (!loops).then_some(reached)
         }

@@ -248,9 +248,10 @@ fn a_range_that_is_offered_to_pods_is_apart_from_all_others() {
         ("controlPlaneEndpoint: 10.244.0.10", "10.243.0.0/16"),
     ] {
         let text = CLUSTER.replace(endpoint, &format!("{endpoint}\n{cluster}"));
-        let text = match cluster.starts_with("control") {
-            true => CLUSTER.replace(endpoint, cluster),
-            false => text,
+        let text = if cluster.starts_with("control") {
+            CLUSTER.replace(endpoint, cluster)
+        } else {
+            text
         };
         std::fs::write(home.path().join("wrong.yaml"), text).unwrap();
         let next = offered(&home, "import kubeadm init.yaml wrong.yaml -o wrong", "");

@@ -67,8 +67,8 @@ impl Identity {
     ) -> anyhow::Result<Self> {
         let basis = Basis::of(entry)?;
         let kept = file.to_owned();
-        let (credentials, signed) = match entry.bundle.config.role().holds_keys() {
-            true => match issue(entry, &basis.request) {
+        let (credentials, signed) = if entry.bundle.config.role().holds_keys() {
+            match issue(entry, &basis.request) {
                 Ok(issued) => (issued, Some(now_ms())),
                 // Outside the authority's life: the machine goes on, for its time servers may mend that, and is
                 // asked for one again and again.
@@ -76,8 +76,9 @@ impl Identity {
                     tracing::error!("cannot make the machine API's certificate: {error:#}");
                     (worker::first(entry, &kept)?, None)
                 }
-            },
-            false => (worker::first(entry, &kept)?, None),
+            }
+        } else {
+            (worker::first(entry, &kept)?, None)
         };
         Ok(Self {
             front: Arc::new(ServerTls::new(&credentials, board)?),

@@ -207,9 +207,10 @@ async fn announce(shown: Shown) -> Infallible {
 
 /// What brings a config here.
 fn command() -> &'static str {
-    match Path::new(medium::FOLDER).is_dir() {
-        true => "install",
-        false => "apply-config",
+    if Path::new(medium::FOLDER).is_dir() {
+        "install"
+    } else {
+        "apply-config"
     }
 }
 

@@ -35,16 +35,18 @@ struct Metrics(Vec<Metric>);
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         for metric in &self.0 {
-            let kind = match metric.counts {
-                true => MetricType::Counter,
-                false => MetricType::Gauge,
+            let kind = if metric.counts {
+                MetricType::Counter
+            } else {
+                MetricType::Gauge
             };
             let mut family = encoder.encode_descriptor(metric.name, metric.help, None, kind)?;
             for (labels, value) in &metric.samples {
                 let sample = family.encode_family(labels)?;
-                match metric.counts {
-                    true => ConstCounter::new(*value).encode(sample)?,
-                    false => ConstGauge::new(*value).encode(sample)?,
+                if metric.counts {
+                    ConstCounter::new(*value).encode(sample)?
+                } else {
+                    ConstGauge::new(*value).encode(sample)?
                 }
             }
         }

@@ -66,9 +66,10 @@ impl Minors {
         {
             return false;
         }
-        let in_cluster = match config.role().is_control_plane() {
-            true => observed.kube.api_server.seen().is_some(),
-            false => observed.kube.node.seen().is_some(),
+        let in_cluster = if config.role().is_control_plane() {
+            observed.kube.api_server.seen().is_some()
+        } else {
+            observed.kube.node.seen().is_some()
         };
         let evidence = ledger
             .pins()

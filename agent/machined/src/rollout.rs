@@ -102,9 +102,10 @@ impl Rollouts {
     /// Returns the rollout for status output.
     fn shown(&self, stored: Stored) -> Rollout {
         let untrusted = !stored.sealed && self.untrusted.load(Ordering::Relaxed);
-        match untrusted && stored.rollout.is_open() {
-            true => trust::held(stored.rollout),
-            false => stored.rollout,
+        if untrusted && stored.rollout.is_open() {
+            trust::held(stored.rollout)
+        } else {
+            stored.rollout
         }
     }
 

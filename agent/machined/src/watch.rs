@@ -202,9 +202,10 @@ impl Watch {
 
     // Reading a log is a process, so it is read only where it has something to say.
     async fn said(&self, unit: &str, failed: bool, complete: bool) -> UnitLog {
-        let log = match failed || !complete {
-            true => self.journal.last(unit).await,
-            false => Vec::new(),
+        let log = if failed || !complete {
+            self.journal.last(unit).await
+        } else {
+            Vec::new()
         };
         UnitLog { failed, log }
     }

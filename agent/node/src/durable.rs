@@ -41,9 +41,10 @@ pub fn sync(directory: &Path) -> io::Result<()> {
 pub fn sync_all(directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => sync_all(&entry.path())?,
-            false => sync(&entry.path())?,
+        if entry.file_type()?.is_dir() {
+            sync_all(&entry.path())?
+        } else {
+            sync(&entry.path())?
         }
     }
     sync(directory)
@@ -65,9 +66,10 @@ pub fn remove(path: &Path) -> io::Result<()> {
 pub fn remove_all(directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => remove_all(&entry.path())?,
-            false => remove(&entry.path())?,
+        if entry.file_type()?.is_dir() {
+            remove_all(&entry.path())?
+        } else {
+            remove(&entry.path())?
         }
     }
     step!(Remove(directory));

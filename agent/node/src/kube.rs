@@ -271,9 +271,10 @@ pub fn node_path(name: &str) -> String {
 fn failing(answer: &str) -> String {
     let hooks = answer.lines().filter_map(|line| line.strip_prefix("[-]"));
     let names: Vec<_> = hooks.filter_map(|hook| hook.split(' ').next()).collect();
-    match names.is_empty() {
-        true => crate::host::journal::clipped(answer, 300),
-        false => format!("it waits for {}", names.join(", ")),
+    if names.is_empty() {
+        crate::host::journal::clipped(answer, 300)
+    } else {
+        format!("it waits for {}", names.join(", "))
     }
 }
 

@@ -90,9 +90,10 @@ fn keep<T: Clone>(
 
 /// Nothing is there where it is not asked for.
 pub async fn if_so<T>(so: bool, probe: impl Future<Output = Probe<T>>) -> Probe<T> {
-    match so {
-        true => limited(probe).await,
-        false => Probe::Absent,
+    if so {
+        limited(probe).await
+    } else {
+        Probe::Absent
     }
 }
 

@@ -116,9 +116,10 @@ impl Outside {
             Some("https") => stream = self.secured(stream, by.clone()).await?,
             _ => bail!("the proxy {by} is none that speaks HTTP, and copies go by no other"),
         }
-        let host = match host.contains(':') {
-            true => format!("[{host}]"),
-            false => host.to_owned(),
+        let host = if host.contains(':') {
+            format!("[{host}]")
+        } else {
+            host.to_owned()
         };
         let mut head = format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n");
         let authority = proxy.authority().map_or("", |authority| authority.as_str());

@@ -78,13 +78,12 @@ impl Client {
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         let moved = Arc::new(Notify::new());
-        let body = match body.is_empty() {
-            true => Either::Left(Empty::<Bytes>::new()),
-            false => {
-                head.headers
-                    .insert(header::CONTENT_LENGTH, body.len().into());
-                Either::Right(StreamBody::new(pieces(body, Arc::clone(&moved))))
-            }
+        let body = if body.is_empty() {
+            Either::Left(Empty::<Bytes>::new())
+        } else {
+            head.headers
+                .insert(header::CONTENT_LENGTH, body.len().into());
+            Either::Right(StreamBody::new(pieces(body, Arc::clone(&moved))))
         };
         let answer = async {
             let answer = sender.send_request(http::Request::from_parts(head, body));

@@ -27,9 +27,10 @@ pub async fn send(sending: &Sending) -> anyhow::Result<()> {
     let bucket = bucket::open(store)?;
     let file = File::open(&sending.path).with_context(|| format!("open {}", sending.path))?;
     let parts = Parts::new(file, &store.place.recipients)?;
-    let ending = match store.place.recipients.is_empty() {
-        true => PLAIN,
-        false => ENCRYPTED,
+    let ending = if store.place.recipients.is_empty() {
+        PLAIN
+    } else {
+        ENCRYPTED
     };
     let to = Path::from(format!("{}{name}{ending}", store.place.prefix));
     let versions = upload::put(&bucket, &to, parts, ended(sending.seconds)?).await?;

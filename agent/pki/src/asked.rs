@@ -106,9 +106,10 @@ impl RequestFacts {
         }
         let value = der(OCTETS, &der(SEQUENCE, &names));
         let extension = der(SEQUENCE, &[&ALTERNATIVE_NAMES[..], &value].concat());
-        match der(SET, &der(SEQUENCE, &extension)) == attribute.value {
-            true => Ok(()),
-            false => Err(refuse("its names could be read in more than one way")),
+        if der(SET, &der(SEQUENCE, &extension)) == attribute.value {
+            Ok(())
+        } else {
+            Err(refuse("its names could be read in more than one way"))
         }
     }
 }

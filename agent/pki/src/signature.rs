@@ -50,9 +50,10 @@ impl PublicKeys {
                     .to_vec(),
             );
         }
-        match keys.is_empty() {
-            true => Err(wrong("there is none".to_owned())),
-            false => Ok(Self(keys)),
+        if keys.is_empty() {
+            Err(wrong("there is none".to_owned()))
+        } else {
+            Ok(Self(keys))
         }
     }
 
@@ -101,11 +102,12 @@ impl Signed {
                  Use a copy of the release that is signed with a current key"
             )));
         }
-        match PublicKeys::read(&self.keys)?.have_signed(&self.message, &self.signatures) {
-            true => Ok(&self.message),
-            false => Err(refused(
+        if PublicKeys::read(&self.keys)?.have_signed(&self.message, &self.signatures) {
+            Ok(&self.message)
+        } else {
+            Err(refused(
                 "it was changed after it was signed, or signed by a key that is no longer in use",
-            )),
+            ))
         }
     }
 }

@@ -103,9 +103,10 @@ impl Serialize for BackupsSeen {
     /// With `run` and `last_end`, the last of both kinds, for programs that know no other.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let began = |runs: &Runs| runs.last.as_ref().map(|run| run.began);
-        let last = match began(&self.sending) > began(&self.taking) {
-            true => &self.sending,
-            false => &self.taking,
+        let last = if began(&self.sending) > began(&self.taking) {
+            &self.sending
+        } else {
+            &self.taking
         };
         let mut shown = serializer.serialize_struct("BackupsSeen", 5)?;
         shown.serialize_field("record", &self.record)?;

@@ -233,9 +233,10 @@ impl Desired {
             etcd,
             api_server,
             controllers: pods,
-            objects: match control_plane {
-                true => Objects::new(config, secrets, token_expires),
-                false => Objects::default(),
+            objects: if control_plane {
+                Objects::new(config, secrets, token_expires)
+            } else {
+                Objects::default()
             },
             node: NodeDesired::new(config),
             mtu: facts.mtu,
@@ -247,9 +248,10 @@ impl Desired {
     /// The same on a machine that had these configs before, oldest first.
     #[must_use]
     pub fn after(mut self, earlier: &[Earlier<'_>]) -> Self {
-        self.objects.left_out = match self.role.is_control_plane() {
-            true => render::left_out(earlier, &self.objects.wanted),
-            false => Vec::new(),
+        self.objects.left_out = if self.role.is_control_plane() {
+            render::left_out(earlier, &self.objects.wanted)
+        } else {
+            Vec::new()
         };
         self
     }

@@ -235,9 +235,10 @@ fn paths(disks: &[&Disk]) -> String {
 
 fn refusal(disks: &[Disk], why: &str, next: &str) -> Refusal {
     let list: Vec<String> = disks.iter().map(|disk| format!("\n  {disk}")).collect();
-    let list = match list.is_empty() {
-        true => " This machine has no disk that a driver knows.".to_owned(),
-        false => format!(" Its disks:{}", list.concat()),
+    let list = if list.is_empty() {
+        " This machine has no disk that a driver knows.".to_owned()
+    } else {
+        format!(" Its disks:{}", list.concat())
     };
     Refusal {
         why: format!("{why}.{list}"),

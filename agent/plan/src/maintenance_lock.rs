@@ -255,9 +255,10 @@ pub fn purpose(wanted: Purpose, own: MemberId, over: Option<&LockSeen>) -> Purpo
     let leaves = |seen: &LockSeen| {
         seen.maintenance_lock.member == own && seen.maintenance_lock.purpose == Purpose::Leave
     };
-    match over.is_some_and(leaves) {
-        true => Purpose::Leave,
-        false => wanted,
+    if over.is_some_and(leaves) {
+        Purpose::Leave
+    } else {
+        wanted
     }
 }
 
@@ -271,12 +272,15 @@ pub fn removal_refused(
     let leaver = maintenance_lock.filter(|maintenance_lock| {
         maintenance_lock.purpose == Purpose::Leave && maintenance_lock.member != id
     })?;
-    let silent = |member: &Member| match member.id == leaver.member {
-        true => Member {
-            applied: Probe::Absent,
-            ..member.clone()
-        },
-        false => member.clone(),
+    let silent = |member: &Member| {
+        if member.id == leaver.member {
+            Member {
+                applied: Probe::Absent,
+                ..member.clone()
+            }
+        } else {
+            member.clone()
+        }
     };
     let members: Vec<_> = members.iter().map(silent).collect();
     let why = membership::removal_refused(&members, id)?;

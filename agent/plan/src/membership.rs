@@ -282,9 +282,10 @@ mod tests {
             peer_urls: Vec::new(),
             learner: *learner,
             leader: false,
-            applied: match answers {
-                true => Probe::Seen(9),
-                false => Probe::Absent,
+            applied: if *answers {
+                Probe::Seen(9)
+            } else {
+                Probe::Absent
             },
         };
         all.iter().map(member).collect()

@@ -154,19 +154,20 @@ impl Survey {
             RecoverySource::Aside { .. } => "what was set aside: what was written after it is lost",
         };
         lines.push(format!("the new cluster begins with {what}"));
-        lines.push(match self.api_elsewhere {
-            true => format!(
+        lines.push(if self.api_elsewhere {
+format!(
                 "{} becomes its only member; etcd here stops first, and starts again with it. API servers \
                  go on with what they remember of before: reboot every control plane afterwards, one \
                  after the other",
                 self.name
-            ),
-            false => format!(
+            )
+} else {
+format!(
                 "{} becomes its only member; API server, controllers and etcd here stop first, and start \
                  again with it",
                 self.name
-            ),
-        });
+            )
+});
         if self.data != Probe::Absent {
             lines.push(
                 "the data that is here is kept beside it as member.before-recover-…; nothing is deleted"
@@ -207,16 +208,13 @@ pub fn named(secrets: &[&str]) -> String {
 /// Why old data would be of no use: Secrets in it that no key of this machine's config opens. `secretbox`: whether they are
 /// encrypted as machines do it.
 pub fn unreadable(secrets: &[&str], secretbox: bool) -> Option<String> {
-    let next = match secretbox {
-        true => {
-            "give the control planes that key first. The change of the key after this data has left it in a secrets.yaml.oldN \
+    let next = if secretbox {
+        "give the control planes that key first. The change of the key after this data has left it in a secrets.yaml.oldN \
              beside secrets.yaml: machinectl rotate encryption-key DIR --read-with DIR/secrets.yaml.oldN puts it into their \
              configs as previousEncryptionKey"
-        }
-        false => {
-            "another cluster has encrypted them in a way that machines do not know: write them unencrypted there, and take \
+    } else {
+        "another cluster has encrypted them in a way that machines do not know: write them unencrypted there, and take \
              another copy"
-        }
     };
     (!secrets.is_empty()).then(|| {
         format!(

@@ -121,11 +121,11 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
     loss.lost.push(format!(
         "configs, keys, logs, containers and local backups of etcd, on {on}"
     ));
-    match loss.wipe.etcd {
-        true => loss.lost.push(format!("etcd's partition, on {on}")),
-        false => loss
-            .kept
-            .push("etcd's data, and the machine's place in its cluster".to_owned()),
+    if loss.wipe.etcd {
+        loss.lost.push(format!("etcd's partition, on {on}"))
+    } else {
+        loss.kept
+            .push("etcd's data, and the machine's place in its cluster".to_owned())
     }
     let is = |disk: &Disk, name: &str| {
         [&disk.serial, &disk.wwn]

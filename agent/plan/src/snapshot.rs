@@ -42,12 +42,13 @@ impl Checked {
     /// what came before it.
     pub fn finish(self) -> Result<String, String> {
         let digest = self.hash.finalize();
-        match self.size > DIGEST as u64 && self.tail[..] == digest[..] {
-            true => Ok(data_encoding::HEXLOWER.encode(&self.whole.finalize())),
-            false => Err(format!(
+        if self.size > DIGEST as u64 && self.tail[..] == digest[..] {
+            Ok(data_encoding::HEXLOWER.encode(&self.whole.finalize()))
+        } else {
+            Err(format!(
                 "the {} bytes that came are no whole snapshot",
                 self.size
-            )),
+            ))
         }
     }
 }

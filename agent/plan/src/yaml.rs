@@ -44,9 +44,10 @@ pub fn read(text: &str) -> Result<Vec<Value>, NotYaml> {
 pub fn read_one(text: &str) -> Result<Value, NotYaml> {
     let mut all = read(text)?;
     let one = all.pop().unwrap_or_default();
-    match all.is_empty() {
-        true => Ok(one),
-        false => Err(NotYaml),
+    if all.is_empty() {
+        Ok(one)
+    } else {
+        Err(NotYaml)
     }
 }
 
@@ -187,9 +188,10 @@ impl Reader {
 
     fn count(&mut self, more: usize) -> Result<(), NotYaml> {
         self.values += more;
-        match self.values > MOST_VALUES {
-            true => Err(NotYaml),
-            false => Ok(()),
+        if self.values > MOST_VALUES {
+            Err(NotYaml)
+        } else {
+            Ok(())
         }
     }
 }

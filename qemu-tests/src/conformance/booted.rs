@@ -85,9 +85,10 @@ fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config)?;
     // Tests wait four of the host's minutes for a volume to change, and one minute of a busy emulated kubelet is longer. Those of the
     // garbage collector fill half of the nodes' places for pods, and give it 90 s.
-    let kubelet = match emulated() {
-        true => "  kubelet: {extraConfig: {syncFrequency: 10s, maxPods: 30}}\n",
-        false => "",
+    let kubelet = if emulated() {
+        "  kubelet: {extraConfig: {syncFrequency: 10s, maxPods: 30}}\n"
+    } else {
+        ""
     };
     let machine = format!(
         "machine:

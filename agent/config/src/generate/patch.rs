@@ -115,9 +115,10 @@ fn parsed(name: &str, text: &str) -> Result<Vec<Node>, GenerateError> {
     let mut problems = Vec::new();
     let mut roots = yaml::parse(text, &mut problems);
     roots.retain(|root| !root.is_nothing());
-    match problems.is_empty() {
-        true => Ok(roots),
-        false => Err(refused(name, Problems::new(problems, 0))),
+    if problems.is_empty() {
+        Ok(roots)
+    } else {
+        Err(refused(name, Problems::new(problems, 0)))
     }
 }
 

@@ -135,12 +135,13 @@ fn url(text: &str, encrypted: bool) -> Result<(), Fault> {
     if !matches!(scheme, "https" | "http") || registry_host(host).is_err() {
         return Err(Fault::new("is not the URL of a server").hint(URL));
     }
-    match scheme == "https" || encrypted {
-        true => Ok(()),
-        false => Err(
+    if scheme == "https" || encrypted {
+        Ok(())
+    } else {
+        Err(
             Fault::new("is not https: whoever is on the way could read every Secret")
                 .hint("write https://, or name recipients"),
-        ),
+        )
     }
 }
 

@@ -117,9 +117,12 @@ pub(super) fn proxy(
             );
         }
     }
-    let other = |one: &String, other: &String| match one.is_empty() {
-        true => other.clone(),
-        false => one.clone(),
+    let other = |one: &String, other: &String| {
+        if one.is_empty() {
+            other.clone()
+        } else {
+            one.clone()
+        }
     };
     Some(OutgoingProxy {
         http: other(&http, &https),
@@ -131,9 +134,10 @@ pub(super) fn proxy(
 /// Whether programs written in Go make something of an exception.
 fn is_heeded(exception: &str) -> bool {
     let name = exception.strip_prefix("*.").unwrap_or(exception);
-    match exception.contains('/') {
-        true => exception.parse::<ipnet::IpNet>().is_ok(),
-        false => exception == "*" || !name.contains('*'),
+    if exception.contains('/') {
+        exception.parse::<ipnet::IpNet>().is_ok()
+    } else {
+        exception == "*" || !name.contains('*')
     }
 }
 

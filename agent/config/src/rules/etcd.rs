@@ -235,18 +235,20 @@ pub(super) fn run_as(section: &EtcdSection, at: &Path, report: &mut Report<'_>) 
         let fault = Fault::new("cannot be pod: machines of role etcd have no kubelet");
         report.value(&at.key("runAs"), fault.hint("remove it"));
     }
-    let run_as = match alone {
-        true => EtcdRunAs::Unit,
-        false => section.run_as.unwrap_or_default(),
+    let run_as = if alone {
+        EtcdRunAs::Unit
+    } else {
+        section.run_as.unwrap_or_default()
     };
     if run_as == EtcdRunAs::Pod {
         return run_as;
     }
     if !section.extra_volumes.is_empty() {
         let fault = Fault::new("has no effect: a unit has no volumes");
-        let hint = match alone {
-            true => "remove it",
-            false => "remove it, or runAs: unit",
+        let hint = if alone {
+            "remove it"
+        } else {
+            "remove it, or runAs: unit"
         };
         report.key(&at.key("extraVolumes"), fault.hint(hint));
     }
@@ -255,9 +257,10 @@ pub(super) fn run_as(section: &EtcdSection, at: &Path, report: &mut Report<'_>) 
         if args::splits(&arg.value) && !arg.value.chars().any(char::is_control) {
             let fault = Fault::new("contains blanks, quotes, backslashes or $");
             let at = at.key("extraArgs").index(index).key("value");
-            let hint = match alone {
-                true => "write it without",
-                false => "write it without, or remove runAs: unit",
+            let hint = if alone {
+                "write it without"
+            } else {
+                "write it without, or remove runAs: unit"
             };
             report.value(&at, fault.hint(hint));
         }

@@ -97,9 +97,10 @@ fn one(kind: Kind, value: &Value) -> Result<(), Fault> {
         List => (value.is_array(), "a list", "one value a line, after \"- \""),
         Map | Switches | Texts => (value.is_object(), "a map", "names and values, indented"),
     };
-    match right || value.is_null() {
-        true => Ok(()),
-        false => Err(Fault::new(format!("must be {what}")).hint(hint)),
+    if right || value.is_null() {
+        Ok(())
+    } else {
+        Err(Fault::new(format!("must be {what}")).hint(hint))
     }
 }
 

@@ -144,8 +144,9 @@ fn overlap(a: &IpNet, b: &IpNet) -> bool {
 }
 
 fn shown(range: &RangeInclusive<u16>) -> String {
-    match range.start() == range.end() {
-        true => range.start().to_string(),
-        false => format!("{}-{}", range.start(), range.end()),
+    if range.start() == range.end() {
+        range.start().to_string()
+    } else {
+        format!("{}-{}", range.start(), range.end())
     }
 }

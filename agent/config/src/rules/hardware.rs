@@ -155,8 +155,9 @@ fn qualified(name: &str) -> Result<(), Fault> {
         (_, Some(rest)) => number(rest),
         _ => false,
     };
-    match shaped && name.len() <= 223 && name.bytes().all(allowed) {
-        true => Ok(()),
-        false => Err(Fault::new("is not the name of an iSCSI initiator").hint(SHAPE)),
+    if shaped && name.len() <= 223 && name.bytes().all(allowed) {
+        Ok(())
+    } else {
+        Err(Fault::new("is not the name of an iSCSI initiator").hint(SHAPE))
     }
 }

@@ -98,9 +98,10 @@ pub(super) fn arg(
 /// Whether the image's own etcd starts with the argument.
 pub(super) fn etcd_arg(Arg { name, value }: &Arg) -> Result<(), Wrong> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
-    match ETCD_GATES.iter().any(|(flag, _)| *flag == name) {
-        true => kind("bool", value),
-        false => fits("etcd 3.7", "etcd", (name, value), |_| true),
+    if ETCD_GATES.iter().any(|(flag, _)| *flag == name) {
+        kind("bool", value)
+    } else {
+        fits("etcd 3.7", "etcd", (name, value), |_| true)
     }
 }
 
@@ -139,11 +140,12 @@ fn kind(what: &str, value: &str) -> Result<(), Wrong> {
         "bool" => (truth(value).is_some(), "a truth value", "true or false"),
         _ => return Ok(()),
     };
-    match right {
-        true => Ok(()),
-        false => Err(Wrong::Value(
+    if right {
+        Ok(())
+    } else {
+        Err(Wrong::Value(
             Fault::new(format!("is not {shape}")).hint(hint),
-        )),
+        ))
     }
 }
 

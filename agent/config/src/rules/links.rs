@@ -162,9 +162,10 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
         let fault = Fault::new(format!("{} is no VLAN's number", vlan.id));
         report.value(&at.key("vlan").key("id"), fault.hint("1 to 4094"));
     }
-    let link = match vlan.link.contains(':') {
-        true => InterfaceSelector::HardwareAddress(vlan.link.to_ascii_lowercase()),
-        false => InterfaceSelector::Name(vlan.link.clone()),
+    let link = if vlan.link.contains(':') {
+        InterfaceSelector::HardwareAddress(vlan.link.to_ascii_lowercase())
+    } else {
+        InterfaceSelector::Name(vlan.link.clone())
     };
     Some(Made::Vlan { id: vlan.id, link })
 }

@@ -52,10 +52,12 @@ fn no_manifest(text: &str) -> Fault {
     let ends = [".yaml", ".yml", ".json"]
         .iter()
         .any(|end| text.ends_with(end));
-    let what = match text.contains("://") {
-        true => "is a URL, not a manifest",
-        false if ends => "is a file's name, not a manifest",
-        false => "is text, not a manifest",
+    let what = if text.contains("://") {
+        "is a URL, not a manifest"
+    } else if ends {
+        "is a file's name, not a manifest"
+    } else {
+        "is text, not a manifest"
     };
     Fault::new(what)
         .hint("write the manifest's text here, after |; machinectl gen config --manifest FILE does")

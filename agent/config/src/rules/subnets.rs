@@ -159,9 +159,10 @@ fn pod_size(range: &IpNet, dual: bool, either: bool, manager_args: &[Arg]) -> Re
         IpNet::V6(_) => (MASK_6, 64),
     };
     let said = |name: &str| manager_args.iter().any(|arg| arg.name == name);
-    let flag = match dual || (either && said(of_family)) {
-        true => of_family,
-        false => MASK,
+    let flag = if dual || (either && said(of_family)) {
+        of_family
+    } else {
+        MASK
     };
     // A dual-stack controller manager ends on the flag that names no family.
     if dual && said(MASK) {

@@ -66,9 +66,10 @@ fn read(text: &str) -> Result<(&'static str, String), Fault> {
         host if host.contains(':') => format!("[{host}]"),
         host => host.to_owned(),
     };
-    let port = match rest.len() > host.len() {
-        true => server.port(),
-        false => port,
+    let port = if rest.len() > host.len() {
+        server.port()
+    } else {
+        port
     };
     Ok((protocol, format!("{host}:{port}")))
 }

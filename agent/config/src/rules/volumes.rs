@@ -71,9 +71,10 @@ pub(super) fn judge(
         let host = std::path::Path::new(&section.host_path);
         if host.starts_with("/usr") && !is_there(host) {
             let fault = Fault::new("is not on the machine, and nothing can be made below /usr");
-            let hint = match section.host_path.contains("cert") {
-                true => "machine.trustedCAs has authorities that all trust",
-                false => "a folder below /var",
+            let hint = if section.host_path.contains("cert") {
+                "machine.trustedCAs has authorities that all trust"
+            } else {
+                "a folder below /var"
             };
             report.later(&at.key("hostPath"), fault.hint(hint));
         }

@@ -114,9 +114,10 @@ fn spelled(url: &str) -> Option<String> {
     }
     let endpoint = rest.parse::<Endpoint>().ok()?;
     let said = rest.ends_with(&format!(":{}", endpoint.port));
-    Some(match said {
-        true => format!("write {endpoint}"),
-        false => format!("write {endpoint}, or port 443 where the URL leads there"),
+    Some(if said {
+        format!("write {endpoint}")
+    } else {
+        format!("write {endpoint}, or port 443 where the URL leads there")
     })
 }
 

@@ -32,9 +32,10 @@ impl KubernetesVersion {
         if minor.is_empty() || !minor.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
-        let patch = match minor == Self::NEWEST_MINOR.to_string() {
-            true => Self::NEWEST.patch,
-            false => 0,
+        let patch = if minor == Self::NEWEST_MINOR.to_string() {
+            Self::NEWEST.patch
+        } else {
+            0
         };
         format!("v1.{minor}.{patch}").parse().ok()
     }

@@ -54,9 +54,10 @@ mod tests {
             super::parts(&crate::read(text.as_bytes()).unwrap().config).unwrap_or_default()
         };
         let range = |range: &str| {
-            let services = match range.contains(',') {
-                true => "10.96.0.0/16,fd00:2::/112",
-                false => "10.96.0.0/16",
+            let services = if range.contains(',') {
+                "10.96.0.0/16,fd00:2::/112"
+            } else {
+                "10.96.0.0/16"
             };
             format!("networking: {{podSubnet: \"{range}\", serviceSubnet: \"{services}\"}}")
         };

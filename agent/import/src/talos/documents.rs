@@ -200,10 +200,11 @@ pub(super) fn without(gone: Vec<Gone>, parts: &mut Parts, account: &mut Account)
                 "ignoreExcludeLB in the values of MetalLB's chart",
             ),
             _ => {
-                let what = match path.steps().is_empty() {
-                    true => kind,
-                    false => path.to_string(),
-                };
+                let what = if path.steps().is_empty() {
+kind
+} else {
+path.to_string()
+};
                 let why = format!("takes {what} away, which no config here has");
                 account.leave(&origin, &why, "nothing is needed");
             }

@@ -65,9 +65,10 @@ pub(super) fn disk(text: &str) -> Option<Disk> {
         let term = term.trim_start_matches('!');
         KINDS.iter().any(|kind| term.starts_with(kind))
     };
-    let enough = match rest.is_empty() || has(&["serial", "wwn", "path"]) {
-        true => !fields.is_empty(),
-        false => has(&["model"]) && rest.iter().all(of_kind),
+    let enough = if rest.is_empty() || has(&["serial", "wwn", "path"]) {
+        !fields.is_empty()
+    } else {
+        has(&["model"]) && rest.iter().all(of_kind)
     };
     enough.then_some((fields, rest))
 }

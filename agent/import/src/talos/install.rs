@@ -52,18 +52,17 @@ pub(super) fn install(section: &mut Section, account: &mut Account) {
         let Some(text) = account.text(&argument) else {
             continue;
         };
-        match text.starts_with('-') || text.starts_with("talos.") {
+        if text.starts_with('-') || text.starts_with("talos.") {
             // Theirs take arguments of their own image away by a dash.
-            true => account.leave_unless(
+            account.leave_unless(
                 Some(argument),
                 &[],
                 "is for Talos' own image",
                 "nothing is needed",
-            ),
-            false => {
-                let to = at(&["machine", "kernelArguments"]);
-                account.draft.try_add(to, text.into(), argument.origin);
-            }
+            )
+        } else {
+            let to = at(&["machine", "kernelArguments"]);
+            account.draft.try_add(to, text.into(), argument.origin);
         }
     }
     wipe(section.take("wipe"), account);

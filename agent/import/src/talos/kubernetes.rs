@@ -97,9 +97,10 @@ pub(super) fn authentication(section: &mut Section, _: &mut Parts, account: &mut
     let Some(text) = text_of(&item) else { return };
     let version = account.draft.text(&["cluster", "kubernetesVersion"]);
     let version = version.and_then(|text| text.parse::<KubernetesVersion>().ok());
-    let api = match version.is_none_or(|version| version.at_least(34)) {
-        true => "v1",
-        false => "v1beta1",
+    let api = if version.is_none_or(|version| version.at_least(34)) {
+        "v1"
+    } else {
+        "v1beta1"
     };
     let head =
         format!("apiVersion: apiserver.config.k8s.io/{api}\nkind: AuthenticationConfiguration\n");

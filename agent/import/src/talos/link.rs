@@ -98,9 +98,10 @@ fn address(item: Option<Item>, all: &mut Vec<String>, account: &mut Account) {
     let Some(text) = account.text(&item) else {
         return;
     };
-    match all.contains(&text) {
-        true => account.leave(&item.origin, "is written twice", "remove one of them"),
-        false => all.push(text),
+    if all.contains(&text) {
+        account.leave(&item.origin, "is written twice", "remove one of them")
+    } else {
+        all.push(text)
     }
 }
 
@@ -122,9 +123,10 @@ fn route(section: &mut Section, account: &mut Account) -> Map<String, Value> {
     let to = to.and_then(|item| account.text(&item));
     let via = section.take("gateway").and_then(|item| account.text(&item));
     let via = via.filter(|via| !via.is_empty());
-    let all = match via.as_ref().is_some_and(|via| via.contains(':')) {
-        true => "::/0",
-        false => "0.0.0.0/0",
+    let all = if via.as_ref().is_some_and(|via| via.contains(':')) {
+        "::/0"
+    } else {
+        "0.0.0.0/0"
     };
     let to = to.filter(|to| !to.is_empty());
     let mut route = Map::new();

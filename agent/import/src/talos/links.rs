@@ -223,9 +223,10 @@ impl Links {
             let carries = link
                 .called()
                 .is_some_and(|name| carrying.iter().any(|one| one == name));
-            let fate = match link.has_addresses() || asks || carries {
-                true => Fate::Without(LESS),
-                false => Fate::MayGo,
+            let fate = if link.has_addresses() || asks || carries {
+                Fate::Without(LESS)
+            } else {
+                Fate::MayGo
             };
             let (fields, origin) = (link.fields.into(), link.origin);
             account.draft.put(to.clone(), true, fields, origin, fate);
@@ -293,9 +294,10 @@ impl Links {
                 link.unclear.is_none() && !self.links.iter().any(there)
             });
             if let Some(below) = missing.map(str::to_owned) {
-                let field = match below.contains(':') {
-                    true => "hardwareAddress",
-                    false => "name",
+                let field = if below.contains(':') {
+                    "hardwareAddress"
+                } else {
+                    "name"
                 };
                 let mut carrier = Link::new(link.origin.clone());
                 carrier.choose(Ok((field, below)));

@@ -77,9 +77,10 @@ pub(super) fn scheduler(section: &mut Section, account: &mut Account) {
     let whole = config
         .as_ref()
         .is_none_or(|config| config.node.get("kind").is_some());
-    let head = match whole {
-        true => "",
-        false => "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n",
+    let head = if whole {
+        ""
+    } else {
+        "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n"
     };
     if let Some(config) = config {
         match text_of(&config) {

@@ -154,12 +154,13 @@ pub(super) fn auth(host: &str, section: &mut Section, account: &mut Account) {
 
 /// Tells where it went, or has to be written.
 fn placed(known: bool, origin: &Origin, account: &mut Account) {
-    match known {
-        true => account.note(
+    if known {
+        account.note(
             origin,
             "is in registries of the ClusterSecrets, and not in the config",
             "nothing is needed",
-        ),
-        false => account.leave(origin, SECRET, "write username and password there"),
+        )
+    } else {
+        account.leave(origin, SECRET, "write username and password there")
     }
 }

@@ -47,9 +47,10 @@ impl Image {
     pub(super) fn kubernetes(&self, said: Option<&str>) -> Result<String, Failure> {
         let path = self.part("manifest");
         // An image of an earlier version does not say what it has.
-        let manifest = match path.is_file() {
-            true => files::read_text(&path)?,
-            false => String::new(),
+        let manifest = if path.is_file() {
+            files::read_text(&path)?
+        } else {
+            String::new()
         };
         let has: Vec<_> = manifest
             .lines()

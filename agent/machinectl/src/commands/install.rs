@@ -38,19 +38,18 @@ pub(super) async fn run(common: &Common, args: InstallArgs) -> Result<(), Failur
         by_consoles(common, args, documents, disk, folder).await?
     } else {
         let session = &Session::open(common)?;
-        let pairs: &Vec<(Target, Option<Document>)> = &match documents.is_empty() {
-            true => session
+        let pairs: &Vec<(Target, Option<Document>)> = &if documents.is_empty() {
+            session
                 .named_targets("install")?
                 .into_iter()
                 .map(|target| (target, None))
-                .collect(),
-            false => {
-                let pairs = pair(&common.node, session, documents, args.rename)?;
-                pairs
-                    .into_iter()
-                    .map(|(target, document)| (target, Some(document)))
-                    .collect()
-            }
+                .collect()
+        } else {
+            let pairs = pair(&common.node, session, documents, args.rename)?;
+            pairs
+                .into_iter()
+                .map(|(target, document)| (target, Some(document)))
+                .collect()
         };
         let targets = pairs.iter().map(|(target, _)| target.clone()).collect();
         fleet::ask(targets, |target| async move {

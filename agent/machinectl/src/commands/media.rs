@@ -59,9 +59,10 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
             .next("make a medium for each rack")
     })?;
     // An image's own folder has it, too.
-    let source = match args.image.is_dir() {
-        true => args.image.join("media/medium.iso"),
-        false => args.image.clone(),
+    let source = if args.image.is_dir() {
+        args.image.join("media/medium.iso")
+    } else {
+        args.image.clone()
     };
     let mut image = open(&source)?;
     let (at, marker) = place(&mut image, &source)?;

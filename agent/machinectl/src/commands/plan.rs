@@ -50,9 +50,10 @@ fn for_people(node: &str, plan: &Value) -> Result<String, Failure> {
     let open = stages.filter(|stage| stage[1]["verdict"] != "settled");
     let open = open.filter_map(|stage| Some((stage[0].as_str()?.to_lowercase(), stage[1].clone())));
     let open: Map<String, Value> = open.collect();
-    match open.is_empty() {
-        true => Ok(format!("{node}: nothing to do\n")),
-        false => output::encode(&json!({ node: open }), Format::Yaml),
+    if open.is_empty() {
+        Ok(format!("{node}: nothing to do\n"))
+    } else {
+        output::encode(&json!({ node: open }), Format::Yaml)
     }
 }
 

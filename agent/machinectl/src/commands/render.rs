@@ -92,9 +92,10 @@ fn node_ip(args: &RenderArgs, config: &MachineConfig) -> IpAddr {
     let fixed = interfaces
         .iter()
         .all(|one| !one.dhcp && !one.addresses.is_empty());
-    let how = match fixed && !interfaces.is_empty() {
-        true => "chooses one of its addresses for the node",
-        false => "learns its address",
+    let how = if fixed && !interfaces.is_empty() {
+        "chooses one of its addresses for the node"
+    } else {
+        "learns its address"
     };
     crate::tell!(
         "note: {} {how} when it runs; {NOBODYS} stands for it (--node-ip)",

@@ -115,12 +115,13 @@ async fn ask(
 }
 
 fn unrefused(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Failure> {
-    match answer.refused.is_empty() {
-        true => Ok(answer),
-        false => Err(Failure::failed(format!(
+    if answer.refused.is_empty() {
+        Ok(answer)
+    } else {
+        Err(Failure::failed(format!(
             "{target}: the reset is refused:\n  {}",
             answer.refused.join("\n  ")
-        ))),
+        )))
     }
 }
 
@@ -153,9 +154,10 @@ fn confirm(targets: &[Target]) -> Result<(), Failure> {
     crate::tell!("This cannot be undone. To go on, type {names}");
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
-    match read.is_ok() && line.trim() == names {
-        true => Ok(()),
-        false => Err(Failure::failed("not confirmed: nothing was changed")),
+    if read.is_ok() && line.trim() == names {
+        Ok(())
+    } else {
+        Err(Failure::failed("not confirmed: nothing was changed"))
     }
 }
 

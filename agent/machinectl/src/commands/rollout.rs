@@ -82,12 +82,13 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
         rollout
     };
     output::show(format, &shown::shape(&rollout), || shown::whole(&rollout))?;
-    match follow.wait && rollout.state != "done" {
-        true => Err(Failure::failed(format!(
+    if follow.wait && rollout.state != "done" {
+        Err(Failure::failed(format!(
             "the rollout of {} is {}: {}",
             rollout.version, rollout.state, rollout.message
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -132,9 +133,10 @@ impl Cluster {
                     .call("version", link.machine().version(VersionRequest {}))
                     .await?
                     .role;
-                match role == Role::ControlPlane.as_str() {
-                    true => call(&link).await.map(Some),
-                    false => Ok(None),
+                if role == Role::ControlPlane.as_str() {
+                    call(&link).await.map(Some)
+                } else {
+                    Ok(None)
                 }
             };
             match asked.await {

@@ -63,8 +63,8 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
         );
         return Ok(());
     }
-    let (step, keys) = match args.back {
-        true => match now.preceding() {
+    let (step, keys) = if args.back {
+        match now.preceding() {
             Some(keys) => (None, keys),
             None => {
                 let message = "the secrets know one key alone: no step can be taken back";
@@ -72,13 +72,12 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
                     "the secrets of before the last step are beside them, as secrets.yaml.oldN",
                 ));
             }
-        },
-        false => {
-            let following = now.following();
-            let (step, keys) =
-                following.map_err(|error| Failure::failed(format!("make a key: {error}")))?;
-            (Some(step), keys)
         }
+    } else {
+        let following = now.following();
+        let (step, keys) =
+            following.map_err(|error| Failure::failed(format!("make a key: {error}")))?;
+        (Some(step), keys)
     };
     if step == Some(Step::Forget) {
         if !args.rewritten {

@@ -59,9 +59,10 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
             status.role.clone(),
             status.generation.to_string(),
             yes(status.settled),
-            match wait::is_node(status) {
-                true => yes(status.node_ready),
-                false => "-".to_owned(),
+            if wait::is_node(status) {
+                yes(status.node_ready)
+            } else {
+                "-".to_owned()
             },
             note,
         ]

@@ -60,9 +60,10 @@ async fn create(common: &Common, args: CreateTokenArgs) -> Result<(), Failure> {
         "caHashes": made.ca_hashes,
         "joinCommand": args.print_join_command.then(|| command.expose()),
     });
-    let alone = match args.print_join_command {
-        true => &command,
-        false => &token,
+    let alone = if args.print_join_command {
+        &command
+    } else {
+        &token
     };
     output::show(args.output.format, &value, || {
         format!("{}\n", alone.expose())

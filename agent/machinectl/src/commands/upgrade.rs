@@ -235,12 +235,13 @@ async fn prepare(session: &Session, target: &Target, release: &Release) -> Resul
         }
         last = answer;
     }
-    match last.percent >= 100 {
-        true => Ok(()),
-        false => Err(Failure::failed(format!(
+    if last.percent >= 100 {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!(
             "{target}: the release was not prepared: the machine said no more"
         ))
-        .next("the same command again")),
+        .next("the same command again"))
     }
 }
 

@@ -52,9 +52,10 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
         Format::Table => lines,
         format => output::encode(&Value::from(values), format)?,
     })?;
-    match refused.is_empty() {
-        true => Ok(()),
-        false => Err(documents::together(refused)),
+    if refused.is_empty() {
+        Ok(())
+    } else {
+        Err(documents::together(refused))
     }
 }
 

@@ -114,9 +114,10 @@ fn views(dashboard: &Dashboard, look: Look) -> Line<'static> {
     let name = dashboard.machine().map(|machine| machine.name.clone());
     let mut line = Line::from(Span::styled(name.unwrap_or_default(), look.strong()));
     for (number, (view, name)) in View::ALL.iter().enumerate() {
-        let style = match *view == dashboard.view {
-            true => Style::new().add_modifier(Modifier::REVERSED),
-            false => Style::new(),
+        let style = if *view == dashboard.view {
+            Style::new().add_modifier(Modifier::REVERSED)
+        } else {
+            Style::new()
         };
         line.push_span(Span::raw("  "));
         line.push_span(Span::styled(format!(" {} {name} ", number + 1), style));

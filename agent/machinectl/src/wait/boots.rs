@@ -42,9 +42,10 @@ pub async fn restarted(
             let asked = async {
                 let link = session.connect(target).await?;
                 let now = boot(&link).await?;
-                let stays = match now == before {
-                    true => orders(&link, &mut heard, progress).await,
-                    false => None,
+                let stays = if now == before {
+                    orders(&link, &mut heard, progress).await
+                } else {
+                    None
                 };
                 Ok::<_, Failure>((now, stays))
             };

@@ -119,9 +119,10 @@ impl Fake {
     fn logged(&self, greeting: String, redact: bool) -> Vec<LogLine> {
         let said = self.seen.says.lock().unwrap().clone();
         let line = |message: String| LogLine {
-            message: match redact {
-                true => self.seen.knows.lock().unwrap().scrub(message),
-                false => message,
+            message: if redact {
+                self.seen.knows.lock().unwrap().scrub(message)
+            } else {
+                message
             },
             ..Default::default()
         };
@@ -333,10 +334,12 @@ impl EnrolmentService for Fake {
             ..Default::default()
         };
         let asked = request.disk.unwrap_or_default();
-        let device = match request.document.is_empty() {
-            true => "",
-            false if asked.serial == "S2" => "/dev/sdb",
-            false => "/dev/sda",
+        let device = if request.document.is_empty() {
+            ""
+        } else if asked.serial == "S2" {
+            "/dev/sdb"
+        } else {
+            "/dev/sda"
         };
         let plan = InstallPlan {
             disks: vec![

@@ -138,11 +138,12 @@ pub fn check(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
 /// Whether a peer may have logs with the secrets in them: who may see configs may see them there, too.
 pub fn check_raw(peer: &Peer, raw: bool) -> Result<(), Status> {
     let role = peer.identity().and_then(|identity| identity.role);
-    match raw && role != Some(Role::Admin) {
-        true => Err(Status::permission_denied(
+    if raw && role != Some(Role::Admin) {
+        Err(Status::permission_denied(
             "logs with the secrets in them need the role admin",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

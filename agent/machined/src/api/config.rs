@@ -72,9 +72,10 @@ pub(super) async fn apply(
 /// Who has to answer after this change too: a machine that nobody reaches cannot be told better.
 async fn witnesses(ledger: &Ledger, new: &Bundle, control: &dyn NodeControl) -> Witnesses {
     let current = ledger.current();
-    match current.is_some_and(|current| current.bundle.config.network() != new.config.network()) {
-        true => control.witnesses().await,
-        false => Witnesses::default(),
+    if current.is_some_and(|current| current.bundle.config.network() != new.config.network()) {
+        control.witnesses().await
+    } else {
+        Witnesses::default()
     }
 }
 
@@ -216,9 +217,10 @@ fn documents(stream: &str) -> Vec<&str> {
 /// New secrets must let the machine show who it is. Those in force are not judged again: a worker
 /// may have outlived what it was enrolled with.
 fn still_reachable(current: &Entry, new: &Bundle) -> Result<(), Status> {
-    match current.bundle.secrets == new.secrets {
-        true => Ok(()),
-        false => document::reachable(new, SystemTime::now()),
+    if current.bundle.secrets == new.secrets {
+        Ok(())
+    } else {
+        document::reachable(new, SystemTime::now())
     }
 }
 
@@ -235,9 +237,10 @@ fn diff(current: Option<&Entry>, new: &Acceptance) -> String {
         .header(&name, "new")
         .to_string();
     let differs = current.is_none_or(|c| c.text.expose() != new.text);
-    match text.is_empty() && differs {
-        true => "# only comments, layout or the values of secrets differ\n".to_owned(),
-        false => text,
+    if text.is_empty() && differs {
+        "# only comments, layout or the values of secrets differ\n".to_owned()
+    } else {
+        text
     }
 }
 

@@ -56,9 +56,10 @@ pub(super) fn make(
     let (certificate, key) = pair
         .and_then(|pair| Some((pair.certificate.as_str(), pair.key.as_ref()?)))
         .ok_or_else(|| Status::failed_precondition("the Kubernetes authority's key is not here"))?;
-    let group = match config.kubernetes_version().at_least(CLUSTER_ADMINS_SINCE) {
-        true => "kubeadm:cluster-admins",
-        false => "system:masters",
+    let group = if config.kubernetes_version().at_least(CLUSTER_ADMINS_SINCE) {
+        "kubeadm:cluster-admins"
+    } else {
+        "system:masters"
     };
     let request = LeafRequest {
         common_name: USER.to_owned(),

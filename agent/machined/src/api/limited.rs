@@ -42,9 +42,10 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        match (self.is_long)(request.uri().path()) {
-            true => self.long.call(request),
-            false => self.short.call(request),
+        if (self.is_long)(request.uri().path()) {
+            self.long.call(request)
+        } else {
+            self.short.call(request)
         }
     }
 }

@@ -70,9 +70,10 @@ impl RolloutService for Rollouts {
         let head = given.release.unwrap_or_default();
         let minors =
             messages::goal(&given.kubernetes, &given.etcd).map_err(Status::invalid_argument)?;
-        let manifest = match head.manifest.is_empty() && minors.ends().next().is_some() {
-            true => None,
-            false => Some(Manifest::read(&head.manifest).map_err(Status::failed_precondition)?),
+        let manifest = if head.manifest.is_empty() && minors.ends().next().is_some() {
+            None
+        } else {
+            Some(Manifest::read(&head.manifest).map_err(Status::failed_precondition)?)
         };
         let version = manifest.as_ref().map_or_else(
             || parts.control.system().running,

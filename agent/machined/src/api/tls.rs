@@ -144,12 +144,13 @@ fn certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'sta
             what,
             why: e.to_string(),
         })?;
-    match found.is_empty() {
-        true => Err(TlsError::Pem {
+    if found.is_empty() {
+        Err(TlsError::Pem {
             what,
             why: "it holds no certificate".to_owned(),
-        }),
-        false => Ok(found),
+        })
+    } else {
+        Ok(found)
     }
 }
 

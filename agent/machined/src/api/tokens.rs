@@ -39,9 +39,10 @@ pub(super) fn asked(
         (false, 0) => Some(now + TOKEN_LIFETIME),
         (false, seconds) => Some(now + Duration::from_secs(seconds.into())),
     };
-    let token = match request.token.is_empty() {
-        true => random_token().map_err(|e| Status::internal(machine_node::error::chain(&e)))?,
-        false => Secret::new(request.token),
+    let token = if request.token.is_empty() {
+        random_token().map_err(|e| Status::internal(machine_node::error::chain(&e)))?
+    } else {
+        Secret::new(request.token)
     };
     let (description, usages) = (request.description, &request.usages);
     BootstrapToken::new(token, expires, description, usages, request.groups)
@@ -124,18 +125,20 @@ pub(super) async fn delete(
 
 /// How the audit log calls it.
 pub(super) fn object(id: &str) -> String {
-    match is_token_id(id) {
-        true => format!("token {id}"),
-        false => "token".to_owned(),
+    if is_token_id(id) {
+        format!("token {id}")
+    } else {
+        "token".to_owned()
     }
 }
 
 fn control_plane(bundle: &Bundle) -> Result<(), Status> {
-    match bundle.config.role().is_control_plane() {
-        true => Ok(()),
-        false => Err(Status::failed_precondition(
+    if bundle.config.role().is_control_plane() {
+        Ok(())
+    } else {
+        Err(Status::failed_precondition(
             "only a control plane machine has to do with tokens: ask a control plane machine",
-        )),
+        ))
     }
 }
 

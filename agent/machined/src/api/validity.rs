@@ -37,9 +37,10 @@ impl Validity {
             .verify_client_cert(end_entity, intermediates, then)
             .ok()?;
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let why = match now < facts.not_before {
-            true => "the clock is behind",
-            false => "either it is old, or the clock is ahead",
+        let why = if now < facts.not_before {
+            "the clock is behind"
+        } else {
+            "either it is old, or the clock is ahead"
         };
         let date = |seconds: i64| day(seconds.saturating_mul(1000));
         let message = format!(

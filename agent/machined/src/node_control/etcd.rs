@@ -60,19 +60,18 @@ impl NodeControl {
             let config = &entry.bundle.config;
             config.has_etcd_member() && config.etcd_run_as() == EtcdRunAs::Unit
         });
-        match unit {
-            true => {
-                let kept = match self.own_word().await {
-                    Some((own, members, maintenance_lock)) => {
-                        may_be_missed(own, &members, &maintenance_lock).map(drop)
-                    }
-                    None => self.has_been_silent(),
-                };
-                kept.map_err(|kept| format!("cannot restart {ETCD}: {}", kept.why()))
-            }
-            false => Err(format!(
+        if unit {
+            let kept = match self.own_word().await {
+                Some((own, members, maintenance_lock)) => {
+                    may_be_missed(own, &members, &maintenance_lock).map(drop)
+                }
+                None => self.has_been_silent(),
+            };
+            kept.map_err(|kept| format!("cannot restart {ETCD}: {}", kept.why()))
+        } else {
+            Err(format!(
                 "cannot restart {ETCD}: no member of etcd is a unit here"
-            )),
+            ))
         }
     }
 
@@ -189,14 +188,13 @@ impl NodeControl {
         };
         let joined = self.ledger.membership().ok().flatten();
         let lately = joined.is_some_and(|joined| last.observed.heard_lately(joined.id));
-        match lately && last.desired.has_company() {
-            true => {
-                // The minute begins with a look that hears nobody.
-                self.wake.wake();
-                let why = format!("{}: ask again in a minute", maintenance_lock::FALTER);
-                Err(MustStay::Unclear(why))
-            }
-            false => Ok(()),
+        if lately && last.desired.has_company() {
+            // The minute begins with a look that hears nobody.
+            self.wake.wake();
+            let why = format!("{}: ask again in a minute", maintenance_lock::FALTER);
+            Err(MustStay::Unclear(why))
+        } else {
+            Ok(())
         }
     }
 

@@ -87,9 +87,10 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
             _ => "nothing listens on its health port".to_owned(),
         };
         let down = Condition::new(Kind::EtcdDown, "etcd", message);
-        found.push(match look.observed.host.units.contains_key(ETCD) {
-            true => down.next("see machinectl logs etcd; its data is on /var/lib/etcd"),
-            false => down,
+        found.push(if look.observed.host.units.contains_key(ETCD) {
+            down.next("see machinectl logs etcd; its data is on /var/lib/etcd")
+        } else {
+            down
         });
     }
     etcd(look.observed, &mut found);
@@ -129,9 +130,10 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
         .iter()
         .filter(|s| s.verdict == StageVerdict::Failed)
     {
-        let own = match stage.name == Stage::Firewall.word() {
-            true => Kind::FirewallNotLoaded,
-            false => Kind::StageFailed,
+        let own = if stage.name == Stage::Firewall.word() {
+            Kind::FirewallNotLoaded
+        } else {
+            Kind::StageFailed
         };
         let kind = stage.io_error.and_then(disk_condition).unwrap_or(own);
         let condition = Condition::new(kind, stage.name, stage.message.clone());

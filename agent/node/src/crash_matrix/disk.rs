@@ -53,9 +53,10 @@ pub(crate) fn put(roots: &[&Path], tree: &Tree) {
     for root in roots {
         for entry in std::fs::read_dir(root).into_iter().flatten() {
             let path = entry.unwrap().path();
-            match path.symlink_metadata().unwrap().is_dir() {
-                true => std::fs::remove_dir_all(path).unwrap(),
-                false => std::fs::remove_file(path).unwrap(),
+            if path.symlink_metadata().unwrap().is_dir() {
+                std::fs::remove_dir_all(path).unwrap()
+            } else {
+                std::fs::remove_file(path).unwrap()
             }
         }
     }

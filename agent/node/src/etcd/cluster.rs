@@ -136,9 +136,10 @@ impl EtcdClient {
                 let backup = voter.backup.clone();
                 let seen = self.seen(voter).await;
                 // Each tells of all alarms at no cost; to ask for them is a write.
-                let alarms = match seen.iter().any(care::tells_of_alarms) {
-                    true => care::raised(&mut client).await,
-                    false => Vec::new(),
+                let alarms = if seen.iter().any(care::tells_of_alarms) {
+                    care::raised(&mut client).await
+                } else {
+                    Vec::new()
                 };
                 let (alarms, alarms_left) = care::sorted(&seen, alarms);
                 let told = |seen: &MemberSeen| Some((seen.member.id, seen.told.seen()?.clone()));

@@ -155,9 +155,10 @@ impl Data {
     pub fn set_aside(&self, order: &str, ledger: &Ledger) -> Result<(), NodeError> {
         ledger.forget_membership()?;
         let member = self.0.join(MEMBER);
-        match member.exists() {
-            true => self.rename(&member, &self.kept(order)),
-            false => Ok(()),
+        if member.exists() {
+            self.rename(&member, &self.kept(order))
+        } else {
+            Ok(())
         }
     }
 

@@ -23,9 +23,10 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Has systemd watch as the config says. Started when that has changed.
 pub async fn run() -> anyhow::Result<()> {
-    let there = match Path::new(WATCHDOG).exists() {
-        true => load().await,
-        false => Ok(()),
+    let there = if Path::new(WATCHDOG).exists() {
+        load().await
+    } else {
+        Ok(())
     };
     programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await?;
     there

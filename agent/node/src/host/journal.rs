@@ -230,9 +230,10 @@ impl Reader {
             Ok(status) => {
                 let complaint = String::from_utf8_lossy(&complaint);
                 let why = complaint.trim();
-                Some(JournalError::Ended(match why.is_empty() {
-                    true => format!("journalctl ended with {status}"),
-                    false => format!("journalctl: {why}"),
+                Some(JournalError::Ended(if why.is_empty() {
+                    format!("journalctl ended with {status}")
+                } else {
+                    format!("journalctl: {why}")
                 }))
             }
             Err(e) => Some(JournalError::Read(e)),

@@ -181,9 +181,10 @@ impl KubeClient {
             let code = answer.status();
             let body = answer.into_body().collect().await?.to_bytes();
             self.keep(sender);
-            match code.is_success() {
-                true => Ok(body),
-                false => Err(refusal(code.as_u16(), &body)),
+            if code.is_success() {
+                Ok(body)
+            } else {
+                Err(refusal(code.as_u16(), &body))
             }
         };
         timeout(ANSWER, asked).await.map_err(slow)?

@@ -228,10 +228,7 @@ impl NodeObject {
 
     fn pod_cidrs(&self) -> Vec<IpNet> {
         let (all, one) = (&self.spec.pod_cidrs, &self.spec.pod_cidr);
-        let all = match all.is_empty() {
-            true => one.as_slice(),
-            false => all,
-        };
+        let all = if all.is_empty() { one.as_slice() } else { all };
         all.iter().filter_map(|cidr| cidr.parse().ok()).collect()
     }
 }

@@ -70,9 +70,10 @@ pub async fn create(client: &KubeClient, id: &str, secret: &Value) -> Result<(),
         // Perhaps by this very call: an answer that got lost is asked for again.
         Err(Error::Refused { code: 409, .. }) => {
             let there = client.get::<TokenObject>(&path(id)).await.map_err(fail)?;
-            match same(&there, secret) {
-                true => Ok(()),
-                false => Err(TokenError::Exists(id.to_owned())),
+            if same(&there, secret) {
+                Ok(())
+            } else {
+                Err(TokenError::Exists(id.to_owned()))
             }
         }
         done => done.map_err(fail),

@@ -42,9 +42,10 @@ impl Node {
                 certs::issue(leaf, &entry.bundle, now)?;
                 // It copied the one before, and would keep to that copy.
                 let misled = || kubelet::is_misled(Path::new(kubelet::PKI), node(entry), now);
-                match leaf.name == "kubelet.conf" && misled() {
-                    true => kubelet::starts_again(),
-                    false => Ok(()),
+                if leaf.name == "kubelet.conf" && misled() {
+                    kubelet::starts_again()
+                } else {
+                    Ok(())
                 }
             }
             Action::ReloadManager => self.systemd.reload_manager().await,

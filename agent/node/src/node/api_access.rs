@@ -30,12 +30,13 @@ impl Node {
 
     /// Where this machine's node is asked about.
     pub(super) fn api_access(&self, entry: &Entry) -> (&Kube, ClusterAccess) {
-        match self.asks_elsewhere(entry) {
-            true => (
+        if self.asks_elsewhere(entry) {
+            (
                 &self.endpoint,
                 ClusterAccess::elsewhere(&entry.bundle.config),
-            ),
-            false => (&self.kube, self.access(entry)),
+            )
+        } else {
+            (&self.kube, self.access(entry))
         }
     }
 

@@ -24,9 +24,10 @@ impl Node {
         BackupsSeen {
             record,
             taking: self.runs(&TAKES).await,
-            sending: match sends {
-                true => self.runs(&SENDS).await,
-                false => Runs::default(),
+            sending: if sends {
+                self.runs(&SENDS).await
+            } else {
+                Runs::default()
             },
         }
     }
@@ -110,14 +111,15 @@ fn broken_off(work: &Work) -> RunEnd {
         at: now_ms() / 1000,
         ..RunEnd::default()
     };
-    match work.unit == SENDS.unit {
-        true => RunEnd {
+    if work.unit == SENDS.unit {
+        RunEnd {
             unsent: Some(failure("sending")),
             ..end
-        },
-        false => RunEnd {
+        }
+    } else {
+        RunEnd {
             failed: Some(failure("the copy")),
             ..end
-        },
+        }
     }
 }

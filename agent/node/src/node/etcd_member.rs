@@ -80,10 +80,11 @@ impl Node {
                 alarmed.await == Ok(true)
             }
         };
-        let asked = match serves {
-            true => self.etcd.ask(&[own].into()).await,
+        let asked = if serves {
+            self.etcd.ask(&[own].into()).await
+        } else {
             // One that is only starting would cost every look its patience.
-            false => MembersReport::silence("this machine's etcd does not serve"),
+            MembersReport::silence("this machine's etcd does not serve")
         };
         if let Probe::Seen(_) = asked.members {
             return asked;

@@ -38,9 +38,10 @@ impl Node {
         let anonymous = endpoint::client(config, entry.bundle.secrets.as_ref()?)?;
         match version(&anonymous).await {
             Err(Error::Refused { .. }) => {
-                let access = match config.role().is_control_plane() {
-                    true => ClusterAccess::elsewhere(config),
-                    false => self.access(entry),
+                let access = if config.role().is_control_plane() {
+                    ClusterAccess::elsewhere(config)
+                } else {
+                    self.access(entry)
                 };
                 of_api_server(&self.endpoint.client(&access).ok()?).await
             }

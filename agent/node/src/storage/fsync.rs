@@ -32,12 +32,13 @@ pub fn tell(folder: &Path) -> anyhow::Result<()> {
         "the disk at {place} keeps 99 % of {count} writes within {:.1} ms",
         ms(most)
     );
-    match most <= GOOD {
-        true => tracing::info!("{text}"),
-        false => tracing::warn!(
+    if most <= GOOD {
+        tracing::info!("{text}")
+    } else {
+        tracing::warn!(
             "{text}; etcd wants it within {:.0} ms, and loses its leader where a disk is much slower",
             ms(GOOD)
-        ),
+        )
     }
     Ok(())
 }

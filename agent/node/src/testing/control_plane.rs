@@ -99,9 +99,10 @@ impl ControlPlane {
 
         let ports = Ports::free();
         let begun = Path::new(&below(root, "/var/lib/etcd/member")).exists();
-        let etcd = match begun {
-            true => desired.etcd.begun.last(),
-            false => desired.etcd.start.as_ref(),
+        let etcd = if begun {
+            desired.etcd.begun.last()
+        } else {
+            desired.etcd.start.as_ref()
         };
         let mut manifests = etcd.into_iter().chain(&desired.api_server);
         let mut command = |name: &str| {

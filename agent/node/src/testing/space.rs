@@ -83,9 +83,10 @@ impl Space {
         }
         let ran = self.run(move || command.output().expect("run nft"));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        match ran.status.success() {
-            true => Ok(text(&ran.stdout)),
-            false => Err(text(&ran.stderr)),
+        if ran.status.success() {
+            Ok(text(&ran.stdout))
+        } else {
+            Err(text(&ran.stderr))
         }
     }
 

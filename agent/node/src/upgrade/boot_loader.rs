@@ -163,9 +163,10 @@ mod tests {
                 let ended = (|| {
                     let new = Start::next(&all(root)?, what("new"), Heard::default());
                     add(root, &new)?;
-                    match good {
-                        true => keep(root, &new),
-                        false => rename(root, &new, &new.refused()),
+                    if good {
+                        keep(root, &new)
+                    } else {
+                        rename(root, &new, &new.refused())
                     }
                 })();
                 steps::recorded();

@@ -119,15 +119,16 @@ impl Record {
     /// Of a start, by what was noted when it was ordered. Where that is lost, it is not lost what nobody goes back below.
     fn of_start(last: Option<Self>, start: &Start) -> Self {
         let last = last.unwrap_or_default();
-        let mut record = match last.number == start.number {
-            true => last,
-            false => Self {
+        let mut record = if last.number == start.number {
+            last
+        } else {
+            Self {
                 version: Self::VERSION,
                 number: start.number,
                 to: start.what.version,
                 floor: last.floor(),
                 ..Self::default()
-            },
+            }
         };
         (record.starts, record.outcome) = (start.begun(), None);
         record
@@ -380,15 +381,12 @@ async fn end(start: &Start, kept: bool) -> anyhow::Result<Start> {
     let esp = Esp::booted()
         .await?
         .context("the boot loader's partition is gone")?;
-    match kept {
-        true => {
-            boot_loader::keep(esp.path(), start)?;
-            Ok(start.kept())
-        }
-        false => {
-            boot_loader::rename(esp.path(), start, &start.refused())?;
-            Ok(start.refused())
-        }
+    if kept {
+        boot_loader::keep(esp.path(), start)?;
+        Ok(start.kept())
+    } else {
+        boot_loader::rename(esp.path(), start, &start.refused())?;
+        Ok(start.refused())
     }
 }
 

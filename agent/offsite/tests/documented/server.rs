@@ -231,24 +231,21 @@ fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
         },
         ("GET", _) => {
             let prefix = query.get("prefix")?;
-            let body: String = match query.contains_key("uploads") {
-                true => {
-                    let all = bucket
-                        .uploads
-                        .iter()
-                        .filter(|(_, (key, _))| key.starts_with(prefix));
-                    all.map(|(id, (key, _))| {
-                        format!("<Upload><Key>{key}</Key><UploadId>{id}</UploadId></Upload>")
-                    })
-                    .collect()
-                }
-                false => {
-                    let all = bucket
-                        .objects
-                        .iter()
-                        .filter(|(key, _)| key.starts_with(prefix));
-                    all.map(|(key, object)| format!("<Contents><Key>{key}</Key><Size>{}</Size><LastModified>2027-01-05T08:00:00Z</LastModified><ETag>whole</ETag></Contents>", object.len())).collect()
-                }
+            let body: String = if query.contains_key("uploads") {
+                let all = bucket
+                    .uploads
+                    .iter()
+                    .filter(|(_, (key, _))| key.starts_with(prefix));
+                all.map(|(id, (key, _))| {
+                    format!("<Upload><Key>{key}</Key><UploadId>{id}</UploadId></Upload>")
+                })
+                .collect()
+            } else {
+                let all = bucket
+                    .objects
+                    .iter()
+                    .filter(|(key, _)| key.starts_with(prefix));
+                all.map(|(key, object)| format!("<Contents><Key>{key}</Key><Size>{}</Size><LastModified>2027-01-05T08:00:00Z</LastModified><ETag>whole</ETag></Contents>", object.len())).collect()
             };
             fine("", format!("<Result>{body}</Result>"))
         }

@@ -52,26 +52,26 @@ impl EtcdDesired {
         let member = config.has_etcd_member();
         let is_unit = member && config.etcd_run_as() == EtcdRunAs::Unit;
         Self {
-            start: match is_unit {
-                true => Some(render::etcd_file(config, facts, wish)),
-                false => manifest(),
+            start: if is_unit {
+                Some(render::etcd_file(config, facts, wish))
+            } else {
+                manifest()
             },
             elsewhere: config.etcd_is_elsewhere(),
             machines: match config.etcd_members() {
                 Some(members) if config.role().is_control_plane() => members.to_vec(),
                 _ => Vec::new(),
             },
-            begun: match member {
-                true => {
-                    let first = EtcdWish::New {
-                        name: config.hostname().to_string(),
-                    };
-                    [first, EtcdWish::Begun]
-                        .iter()
-                        .map(|wish| render::etcd_file(config, facts, wish))
-                        .collect()
-                }
-                false => Vec::new(),
+            begun: if member {
+                let first = EtcdWish::New {
+                    name: config.hostname().to_string(),
+                };
+                [first, EtcdWish::Begun]
+                    .iter()
+                    .map(|wish| render::etcd_file(config, facts, wish))
+                    .collect()
+            } else {
+                Vec::new()
             },
             is_unit,
             backup_interval: config

@@ -21,13 +21,14 @@ fn seen(rows: &[&str], read: bool) -> EtcdSeen {
                     Probe::Unreadable(why())
                 },
             },
-            told: match answers {
-                true => Probe::Seen(MemberStatus {
+            told: if answers {
+                Probe::Seen(MemberStatus {
                     db_bytes: 100 * MIB,
                     db_bytes_in_use: 30 * MIB,
                     ..MemberStatus::default()
-                }),
-                false => Probe::Unreadable(why()),
+                })
+            } else {
+                Probe::Unreadable(why())
             },
             alarms: words[2..].iter().map(|&alarm| alarm.to_owned()).collect(),
         }
@@ -36,9 +37,10 @@ fn seen(rows: &[&str], read: bool) -> EtcdSeen {
         maintenance_lock: Probe::Absent,
         alarms_left: Vec::new(),
         members: rows.iter().enumerate().map(member).collect(),
-        read: match read {
-            true => Probe::Seen(()),
-            false => Probe::Unreadable("no answer".to_owned()),
+        read: if read {
+            Probe::Seen(())
+        } else {
+            Probe::Unreadable("no answer".to_owned())
         },
     }
 }

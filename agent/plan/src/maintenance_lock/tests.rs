@@ -109,9 +109,10 @@ fn beside_one_that_leaves_nobody_is_removed_whom_the_rest_needs() {
         peer_urls: Vec::new(),
         learner: false,
         leader: false,
-        applied: match answers {
-            true => Probe::Seen(9),
-            false => Probe::Absent,
+        applied: if answers {
+            Probe::Seen(9)
+        } else {
+            Probe::Absent
         },
     };
     // Four are enough for one that is dead and one that leaves, three are not.

@@ -12,12 +12,13 @@ fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
             leader: false,
             applied: Probe::Absent,
         },
-        told: match answers {
-            true => Probe::Seen(MemberStatus {
+        told: if *answers {
+            Probe::Seen(MemberStatus {
                 raft_index: index as u64,
                 ..MemberStatus::default()
-            }),
-            false => Probe::Unreadable("silent".to_owned()),
+            })
+        } else {
+            Probe::Unreadable("silent".to_owned())
         },
         alarms: Vec::new(),
     };
@@ -35,9 +36,10 @@ fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
             maintenance_lock: Probe::Absent,
             members,
             alarms_left: Vec::new(),
-            read: match read {
-                true => Probe::Seen(()),
-                false => Probe::Unreadable("silent".to_owned()),
+            read: if read {
+                Probe::Seen(())
+            } else {
+                Probe::Unreadable("silent".to_owned())
             },
         },
         data: Probe::Seen(()),

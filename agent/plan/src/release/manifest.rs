@@ -209,9 +209,10 @@ impl Manifest {
         let starts =
             |part: &Part| matches!(&part.to, Place::File(path) if *path == self.start.image);
         let one_line = !self.start.arguments.contains(|c: char| c.is_control());
-        match self.parts.iter().any(starts) && one_line {
-            true => Ok(()),
-            false => Err("it does not say how it is started".to_owned()),
+        if self.parts.iter().any(starts) && one_line {
+            Ok(())
+        } else {
+            Err("it does not say how it is started".to_owned())
         }
     }
 

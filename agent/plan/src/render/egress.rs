@@ -147,9 +147,10 @@ pub(super) fn environment(
         text.push_str(&format!("{name}={}\n", value.expose()));
     }
     let secret = secrets.is_some_and(|secrets| secrets.proxy.is_some());
-    let content = match secret {
-        true => Content::Secret(Secret::new(text.clone())),
-        false => Content::Plain(text.clone().into()),
+    let content = if secret {
+        Content::Secret(Secret::new(text.clone()))
+    } else {
+        Content::Plain(text.clone().into())
     };
     (!text.is_empty()).then(|| RenderedFile {
         path: ENVIRONMENT.to_owned(),

@@ -154,9 +154,10 @@ fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Compone
     args.set_if(traits.watch_progress, progress, "5s");
     let extra = config.etcd().extra_args.iter();
     let extra: Vec<_> = extra.filter(|arg| arg.name != METRICS).cloned().collect();
-    let extra = match traits.feature_gates {
-        true => without_experimental(&extra, check_value),
-        false => extra,
+    let extra = if traits.feature_gates {
+        without_experimental(&extra, check_value)
+    } else {
+        extra
     };
 
     let mut mounts = Mounts::default();

@@ -162,10 +162,7 @@ fn shares(config: &MachineConfig) -> impl Iterator<Item = bool> {
 /// new ones wait for who has the address next.
 #[must_use]
 pub const fn leaving_set(v4: bool) -> &'static str {
-    match v4 {
-        true => "leaving",
-        false => "leaving6",
-    }
+    if v4 { "leaving" } else { "leaving6" }
 }
 
 fn leaving(text: &mut String, v4: bool) {
@@ -229,9 +226,10 @@ impl Chain<'_> {
         if config.role().is_control_plane() && config.virtual_ip().is_some() {
             self.note("VRRP, of who may hold the virtual IP. What a pod sends was forwarded, and may have its node's address.");
             for peer in peers {
-                let (ip, distance) = match peer.is_ipv4() {
-                    true => ("ip", "ip ttl"),
-                    false => ("ip6", "ip6 hoplimit"),
+                let (ip, distance) = if peer.is_ipv4() {
+                    ("ip", "ip ttl")
+                } else {
+                    ("ip6", "ip6 hoplimit")
                 };
                 self.rule(format!(
                     "meta l4proto 112 {ip} saddr {peer} {distance} {NOT_FORWARDED} accept"
@@ -389,9 +387,10 @@ fn without(range: RangeInclusive<u16>, ports: &[u16]) -> String {
 }
 
 fn shown(range: &RangeInclusive<u16>) -> String {
-    match range.start() == range.end() {
-        true => range.start().to_string(),
-        false => format!("{}-{}", range.start(), range.end()),
+    if range.start() == range.end() {
+        range.start().to_string()
+    } else {
+        format!("{}-{}", range.start(), range.end())
     }
 }
 

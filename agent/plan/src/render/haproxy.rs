@@ -30,9 +30,10 @@ pub fn haproxy(
 /// The API as this node's clients find it.
 #[must_use]
 pub fn api_url(config: &MachineConfig) -> String {
-    match config.node_load_balancer() {
-        true => format!("https://127.0.0.1:{LOAD_BALANCER_PORT}"),
-        false => config.control_plane_endpoint().url(),
+    if config.node_load_balancer() {
+        format!("https://127.0.0.1:{LOAD_BALANCER_PORT}")
+    } else {
+        config.control_plane_endpoint().url()
     }
 }
 

@@ -84,9 +84,10 @@ fn hosts(config: &MachineConfig) -> String {
 
 /// The modules that a config has loaded.
 pub(crate) fn module_names(config: &MachineConfig) -> Vec<String> {
-    let mut names: Vec<&str> = match config.role().has_node() {
-        true => MODULES.to_vec(),
-        false => Vec::new(),
+    let mut names: Vec<&str> = if config.role().has_node() {
+        MODULES.to_vec()
+    } else {
+        Vec::new()
     };
     let proxy = config.proxy();
     if config.role().has_node() && proxy.enabled && proxy.mode == ProxyMode::Ipvs {

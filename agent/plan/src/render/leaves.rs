@@ -249,9 +249,10 @@ fn kubeconfigs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
     // Controller manager and scheduler keep to the API server of their own version, beside them.
     let port = API_PORT;
     let local = format!("https://{}", std::net::SocketAddr::new(facts.node_ip, port));
-    let kubelet_server = match kubelet_keeps_to_its_own(config) {
-        true => local.clone(),
-        false => api_url(config),
+    let kubelet_server = if kubelet_keeps_to_its_own(config) {
+        local.clone()
+    } else {
+        api_url(config)
     };
     let node = node_user(config.hostname().as_str());
     let mut table = vec![

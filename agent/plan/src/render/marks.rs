@@ -142,14 +142,15 @@ pub fn node_marks(config: &MachineConfig) -> NodeMarks {
             .collect(),
         annotations: annotations.keys().cloned().collect(),
         // A worker registers with them, and may not change them later.
-        taints: match config.role().is_control_plane() {
-            true => config
+        taints: if config.role().is_control_plane() {
+            config
                 .kubelet()
                 .taints
                 .iter()
                 .map(|taint| (taint.key.clone(), taint.effect.to_string()))
-                .collect(),
-            false => Vec::new(),
+                .collect()
+        } else {
+            Vec::new()
         },
     };
     if own != FromConfig::default()
@@ -159,12 +160,13 @@ pub fn node_marks(config: &MachineConfig) -> NodeMarks {
     }
     let taints = taints(config);
     let named = |key: &&str| taints.iter().any(|taint| taint.key == *key);
-    let untainted = match config.role().is_control_plane() {
-        true => [OLD_ROLE, ROLE]
+    let untainted = if config.role().is_control_plane() {
+        [OLD_ROLE, ROLE]
             .into_iter()
             .filter(|key| !named(key))
-            .collect(),
-        false => Vec::new(),
+            .collect()
+    } else {
+        Vec::new()
     };
     NodeMarks {
         labels,

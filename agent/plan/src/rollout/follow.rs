@@ -262,17 +262,18 @@ fn ordered(
         let limit = options.longest_drain() + Duration::from_secs(options.timeout_seconds.into());
         machine.spent.draining_ms += terms.passed_ms;
         machine.say(&report.busy().unwrap_or_default());
-        return match Duration::from_millis(machine.spent.draining_ms) > limit {
-            true => Some(News::Failed(format!(
+        return if Duration::from_millis(machine.spent.draining_ms) > limit {
+            Some(News::Failed(format!(
                 "it does not go down: {}",
                 machine.note
-            ))),
-            false => terms.withdrawn.then(|| {
+            )))
+        } else {
+            terms.withdrawn.then(|| {
                 News::Do(Effect::CallOff {
                     machine: machine.name.clone(),
                     order: order.id.clone(),
                 })
-            }),
+            })
         };
     }
     if accepted && !terms.withdrawn {

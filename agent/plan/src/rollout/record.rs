@@ -351,9 +351,10 @@ pub(super) fn clipped(text: &str) -> String {
         .split(|c: char| c.is_whitespace() || c.is_control())
         .filter(|word| !word.is_empty());
     let line = line.collect::<Vec<_>>().join(" ");
-    match line.len() > NOTE {
-        true => format!("{}…", &line[..line.floor_char_boundary(NOTE)]),
-        false => line,
+    if line.len() > NOTE {
+        format!("{}…", &line[..line.floor_char_boundary(NOTE)])
+    } else {
+        line
     }
 }
 

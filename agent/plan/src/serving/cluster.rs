@@ -92,10 +92,11 @@ impl<'a> KnownCluster<'a> {
             || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
         nobodys
             || nets.any(|net: &IpNet| net.contains(&ip))
-            || match node.control_plane {
+            || if node.control_plane {
                 // Its own address may be the endpoint's. What a node says of itself does not make it so.
-                true => self.desired.shares(ip) && !self.is_at(node, ip),
-                false => self.served().any(|leaf| leaf.ips.contains(&ip)),
+                self.desired.shares(ip) && !self.is_at(node, ip)
+            } else {
+                self.served().any(|leaf| leaf.ips.contains(&ip))
             }
     }
 

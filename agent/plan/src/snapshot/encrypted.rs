@@ -44,9 +44,10 @@ pub fn encrypted(
     found.sort_unstable_by_key(|(_, (age, _))| *age);
     let mut found = VecDeque::from(found);
     let (mut chosen, mut left, mut oldest) = (Vec::new(), MOST, true);
-    while let Some((key, (_, (at, length)))) = match oldest {
-        true => found.pop_front(),
-        false => found.pop_back(),
+    while let Some((key, (_, (at, length)))) = if oldest {
+        found.pop_front()
+    } else {
+        found.pop_back()
     } {
         oldest = !oldest;
         let key = String::from_utf8_lossy(&key);

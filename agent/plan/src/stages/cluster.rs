@@ -89,9 +89,10 @@ fn begun(look: &Look<'_>) -> Verdict {
     }
     let members = look.observed.etcd.members.seen();
     let own = members.and_then(|members| etcd_address::own(look, members));
-    match own.is_some_and(Member::answers) {
-        true => Verdict::act(vec![Action::FinishBootstrap]),
-        false => Verdict::wait("etcd does not serve yet"),
+    if own.is_some_and(Member::answers) {
+        Verdict::act(vec![Action::FinishBootstrap])
+    } else {
+        Verdict::wait("etcd does not serve yet")
     }
 }
 

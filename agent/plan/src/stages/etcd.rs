@@ -108,18 +108,19 @@ fn joining(look: &Look<'_>) -> Verdict {
     }
     // Its address is another: it may be this machine's past, or another machine's present.
     if let Some(namesake) = members.iter().find(|m| m.name == desired.hostname) {
-        let (reason, next) = match namesake.answers() {
-            true => (
+        let (reason, next) = if namesake.answers() {
+            (
                 "is a member and answers",
                 "give this machine another hostname".to_owned(),
-            ),
-            false => (
+            )
+        } else {
+            (
                 "is a member and does not answer",
                 format!(
                     "if that was this machine: machinectl etcd remove {}",
                     namesake.id
                 ),
-            ),
+            )
         };
         let at = namesake.peer_urls.join(", ");
         let reason = format!("a machine of the name {} at {at} {reason}", namesake.name);

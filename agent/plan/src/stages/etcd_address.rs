@@ -80,12 +80,13 @@ pub(super) fn moved(look: &Look<'_>, members: &[Member], own: &Member) -> Option
         // etcd up to 3.6.11 takes a learner that is told of elsewhere for a voter.
         let promoted = || promotion(members, own);
         let waits = || Verdict::wait("etcd's new address waits until its member has its vote");
-        return Some(match own.answers() {
-            true => promoted().unwrap_or_else(waits),
-            false => Verdict::blocked(
+        return Some(if own.answers() {
+            promoted().unwrap_or_else(waits)
+        } else {
+            Verdict::blocked(
                 "this machine's address changed before its member of etcd had its vote",
                 format!("machinectl etcd leave --discard -n {name}: it then joins anew"),
-            ),
+            )
         });
     }
     Some(Verdict::act(vec![Action::UpdateMember {

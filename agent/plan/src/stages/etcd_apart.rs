@@ -60,22 +60,23 @@ pub(super) fn alone(look: &Look<'_>) -> Verdict {
         Probe::Unreadable(why) => format!(": {why}"),
         _ => String::new(),
     };
-    match look.observed.orders.bootstrap_done {
+    if look.observed.orders.bootstrap_done {
         // Never again by itself: what is lost may live on elsewhere.
-        true => Verdict::blocked(
+        Verdict::blocked(
             format!(
                 "this machine was a member and its etcd data is gone; it will not start a second cluster, \
                  and no member answers at cluster.etcd.members{why}"
             ),
             "bring another machine of role etcd up: this one then joins again; or restore a snapshot",
-        ),
-        false => Verdict::unbegun(
+        )
+    } else {
+        Verdict::unbegun(
             format!(
                 "no member answers at cluster.etcd.members: {WAITING_FOR_BOOTSTRAP}, or for a \
                  member to answer there{why}"
             ),
             "machinectl bootstrap, on exactly one machine of role etcd",
-        ),
+        )
     }
 }
 

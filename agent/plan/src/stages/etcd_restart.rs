@@ -32,9 +32,10 @@ pub(super) fn after_api_server(look: &Look<'_>, etcd: &RenderedFile, verdict: Ve
                 return Verdict::act([actions, removals].concat());
             }
             let lock = look.observed.etcd.maintenance_lock.seen();
-            match lock.is_some_and(|seen| look.within(ENDS, seen.maintenance_lock.since)) {
-                true => Verdict::wait(format!("{NOT_RESTARTED}: the API server ends first")),
-                false => Verdict::act(actions),
+            if lock.is_some_and(|seen| look.within(ENDS, seen.maintenance_lock.since)) {
+                Verdict::wait(format!("{NOT_RESTARTED}: the API server ends first"))
+            } else {
+                Verdict::act(actions)
             }
         }
         // The restart has to wait after all, and the others may need this API server meanwhile.

@@ -29,12 +29,11 @@ pub(super) fn go_on(look: &Look<'_>) -> Verdict {
 
 /// Whether something here starts this machine's member, or has.
 pub(super) fn runs(look: &Look<'_>, manifest: &RenderedFile) -> bool {
-    match look.desired.etcd.is_unit {
-        true => units::runs(look, ETCD),
-        false => {
-            let seen = look.observed.host.files.get(&manifest.path);
-            matches!(seen, Some(Probe::Seen(_)))
-        }
+    if look.desired.etcd.is_unit {
+        units::runs(look, ETCD)
+    } else {
+        let seen = look.observed.host.files.get(&manifest.path);
+        matches!(seen, Some(Probe::Seen(_)))
     }
 }
 

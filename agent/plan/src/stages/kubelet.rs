@@ -37,9 +37,10 @@ fn started(look: &Look<'_>) -> Verdict {
     if look.desired.role != Role::Worker {
         // Alone it would ask in vain, several times a second, for a cluster that is not there.
         let told = started_with(look, unit.name, &unit.inputs);
-        return match told || has_pods(look) || joins(look) {
-            true => supervise(look, unit, &unit.inputs),
-            false => Verdict::wait("there is no pod of the control plane to run yet"),
+        return if told || has_pods(look) || joins(look) {
+            supervise(look, unit, &unit.inputs)
+        } else {
+            Verdict::wait("there is no pod of the control plane to run yet")
         };
     }
     if let (Some(cluster), Some(own)) = (

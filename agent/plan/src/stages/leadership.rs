@@ -35,13 +35,14 @@ pub(super) fn plan(look: &Look<'_>, members: &[Member]) -> Verdict {
         Stand::Free(_)
     );
     let whole = members.iter().all(Member::answers);
-    match whole && nobody_is_away && !observed.orders.going_down {
-        true => Verdict::act(vec![Action::ForfeitLeadership {
+    if whole && nobody_is_away && !observed.orders.going_down {
+        Verdict::act(vec![Action::ForfeitLeadership {
             id: own.id,
             name: own.name.clone(),
             why,
-        }]),
-        false => Verdict::Settled,
+        }])
+    } else {
+        Verdict::Settled
     }
 }
 

@@ -29,9 +29,10 @@ pub(super) fn before(
 ) -> Result<Vec<Action>, Verdict> {
     let (desired, observed) = (look.desired, look.observed);
     let Some((members, own)) = own(look) else {
-        return match quorum_just_lost(look) {
-            true => Err(Verdict::wait(format!("{waits}: {FALTER}"))),
-            false => Ok(Vec::new()),
+        return if quorum_just_lost(look) {
+            Err(Verdict::wait(format!("{waits}: {FALTER}")))
+        } else {
+            Ok(Vec::new())
         };
     };
     let open = observed.orders.machine.as_ref();
@@ -66,10 +67,11 @@ pub(super) fn before(
         },
         over: over.cloned(),
     };
-    match ours {
-        true => Ok(vec![take]),
+    if ours {
+        Ok(vec![take])
+    } else {
         // Another may be quicker: the next look knows.
-        false => Err(Verdict::act(vec![take])),
+        Err(Verdict::act(vec![take]))
     }
 }
 

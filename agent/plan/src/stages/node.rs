@@ -69,9 +69,10 @@ fn change(desired: &Desired, node: &NodeSeen) -> NodeChange {
         *role = Some(NO_ROLE.to_owned());
     }
     // A worker's kubelet registers it with its taints, and no node may change its own later.
-    let taints = match desired.role.is_control_plane() {
-        true => desired.node.taints.as_slice(),
-        false => &[],
+    let taints = if desired.role.is_control_plane() {
+        desired.node.taints.as_slice()
+    } else {
+        &[]
     };
     let missing = taints.iter().any(|taint| !node.taints.contains(taint));
     let is = |(key, _, effect): &(String, String, String), other: &(String, String)| {
@@ -142,10 +143,13 @@ pub(super) fn ready(look: &Look<'_>) -> Verdict {
     match registered(look) {
         // What answers may be of before, and so may the node's word: a kubelet that ends at once with what is new
         // is missed after 40 s only.
-        Ok(node) if node.ready => match look.within(STABLE, look.observed.kube.renewed) {
-            true => Verdict::wait("what is new has just been started"),
-            false => Verdict::Settled,
-        },
+        Ok(node) if node.ready => {
+            if look.within(STABLE, look.observed.kube.renewed) {
+                Verdict::wait("what is new has just been started")
+            } else {
+                Verdict::Settled
+            }
+        }
         // The built-in one comes by itself.
         Ok(node) if look.desired.cni(&[]).is_none() && node.lacks_network() => Verdict::blocked(
             "the node is not Ready: it has no pod network yet",

@@ -68,9 +68,10 @@ fn integer(text: &str) -> Option<Number> {
         return None;
     }
     let magnitude = u64::from_str_radix(&digits.replace('_', ""), radix).ok()?;
-    match negative {
-        false => Some(magnitude.into()),
-        true => 0_i64.checked_sub_unsigned(magnitude).map(Number::from),
+    if negative {
+        0_i64.checked_sub_unsigned(magnitude).map(Number::from)
+    } else {
+        Some(magnitude.into())
     }
 }
 

@@ -33,12 +33,13 @@ impl World {
         }
         let before = self.machines[at].asked.take();
         let whole = before.is_none() && !blind;
-        let (members, maintenance_lock) = match blind {
-            true => (
+        let (members, maintenance_lock) = if blind {
+            (
                 Probe::Unreadable(String::new()),
                 Probe::Unreadable(String::new()),
-            ),
-            false => before.unwrap_or_else(|| self.asked(at)),
+            )
+        } else {
+            before.unwrap_or_else(|| self.asked(at))
         };
         let wish = self.machines[at].wish();
         let observed = self.observe(at, members, maintenance_lock);
@@ -250,9 +251,10 @@ impl World {
         let wish = machine.wish();
         let probe = |seen: Option<_>| seen.map_or(Probe::Absent, Probe::Seen);
         let unit = wish.desired.etcd.is_unit;
-        let file = match unit {
-            true => &machine.arguments,
-            false => &machine.manifest,
+        let file = if unit {
+            &machine.arguments
+        } else {
+            &machine.manifest
         };
         let manifest = file.as_ref().map(|m| m.seen.clone());
         let state = if machine.manifest.is_some() {

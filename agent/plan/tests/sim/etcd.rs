@@ -323,9 +323,10 @@ impl World {
             self.machines[at].etcd = Process::Down;
             return;
         };
-        match entry.member.name == name {
-            true => entry.log = LOG.min(entry.log + PACE),
-            false => entry.member.name = name,
+        if entry.member.name == name {
+            entry.log = LOG.min(entry.log + PACE)
+        } else {
+            entry.member.name = name
         }
     }
 }

@@ -337,9 +337,10 @@ fn base(identity: Identity) -> Rc<Base> {
         format!("{version}  etcd:\n    runAs: {run_as}\n    extraArgs:\n      - {argument}\n");
     let argument = format!("{{ name: max-requests-inflight, value: {beat} }}");
     let with = format!("{with}  apiServer:\n    extraArgs:\n      - {argument}\n");
-    let text = match identity.apart {
-        true => of_etcd(&name, beat),
-        false => text.replace(version, &with),
+    let text = if identity.apart {
+        of_etcd(&name, beat)
+    } else {
+        text.replace(version, &with)
     };
     let bundle = machine_config::read(text.as_bytes());
     let bundle = bundle.expect("a valid document");

@@ -80,12 +80,15 @@ impl World {
     // A voter that runs on without its directory answers until it ends: who knows does not count on it.
     pub(crate) fn without_ghosts(&self, members: &[Member]) -> Vec<Member> {
         let has = |id| self.machines.iter().any(|m| m.data == Some(id));
-        let seen = |member: &Member| match has(member.id) {
-            true => member.clone(),
-            false => Member {
-                applied: Probe::Unreadable(String::new()),
-                ..member.clone()
-            },
+        let seen = |member: &Member| {
+            if has(member.id) {
+                member.clone()
+            } else {
+                Member {
+                    applied: Probe::Unreadable(String::new()),
+                    ..member.clone()
+                }
+            }
         };
         members.iter().map(seen).collect()
     }
@@ -99,9 +102,10 @@ impl World {
         }
         let url = crate::agent::peer_url(machine);
         let joined = machine.membership.as_ref().map(|joined| joined.id);
-        let listed = match discard {
-            false if self.answers(at) => Some(self.listed(at)),
-            _ => self.elsewhere(at),
+        let listed = if !discard && self.answers(at) {
+            Some(self.listed(at))
+        } else {
+            self.elsewhere(at)
         };
         let Some(members) = listed else {
             return;
@@ -135,9 +139,10 @@ impl World {
         if refused || discards || missed || (discard && open) {
             return;
         }
-        let verb = match discard {
-            true => EtcdVerb::Discard,
-            false => EtcdVerb::Leave,
+        let verb = if discard {
+            EtcdVerb::Discard
+        } else {
+            EtcdVerb::Leave
         };
         let machine = &mut self.machines[at];
         machine.etcd_orders += 1;

@@ -14,9 +14,10 @@ pub(crate) fn shrunk(found: &Schedule, fails: impl Fn(&Schedule) -> bool) -> Sch
             let mut fewer = best.clone();
             let to = (from + length).min(fewer.steps.len());
             fewer.steps.drain(from..to);
-            match fails(&fewer) {
-                true => best = fewer,
-                false => from += length,
+            if fails(&fewer) {
+                best = fewer
+            } else {
+                from += length
             }
         }
         // Once more with single steps for as long as that takes anything away.

@@ -60,13 +60,12 @@ impl World {
 
     /// The whole story.
     pub(crate) fn run(schedule: &Schedule, aloud: bool) -> Outcome {
-        let mut world = match schedule.formed {
-            true => Self::formed(schedule.machines, schedule.apart),
-            false => {
-                let mut world = Self::new(schedule.machines, schedule.apart);
-                world.bootstrap(0);
-                world
-            }
+        let mut world = if schedule.formed {
+            Self::formed(schedule.machines, schedule.apart)
+        } else {
+            let mut world = Self::new(schedule.machines, schedule.apart);
+            world.bootstrap(0);
+            world
         };
         world.story = aloud.then(Vec::new);
         for step in &schedule.steps {

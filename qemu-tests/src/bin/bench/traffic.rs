@@ -104,9 +104,10 @@ async fn all(api: &Client, write: bool) -> anyhow::Result<[f64; 2]> {
             let mut took = Vec::new();
             for index in (client..OBJECTS).step_by(CLIENTS) {
                 let (name, at) = (format!("load-{index}"), Instant::now());
-                let (code, _) = match write {
-                    true => line.send("POST", MAPS, &map(&name)).await?,
-                    false => line.get(&format!("{MAPS}/{name}")).await?,
+                let (code, _) = if write {
+                    line.send("POST", MAPS, &map(&name)).await?
+                } else {
+                    line.get(&format!("{MAPS}/{name}")).await?
                 };
                 ensure!(code < 300, "{name}: {code}");
                 took.push(at.elapsed().as_secs_f64() * 1000.0);

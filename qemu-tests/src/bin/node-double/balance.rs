@@ -76,9 +76,10 @@ async fn watch(to: Arc<[Server]>, place: usize) {
 async fn serve(mut client: TcpStream, port: u16, all: &[Server], turn: &AtomicUsize) {
     // Where none is ready, as before a cluster is there, any will do.
     let ready = |server: &&Server| server.ready.load(Ordering::Relaxed);
-    let to: Vec<_> = match all.iter().any(|server| ready(&server)) {
-        true => all.iter().filter(ready).collect(),
-        false => all.iter().collect(),
+    let to: Vec<_> = if all.iter().any(|server| ready(&server)) {
+        all.iter().filter(ready).collect()
+    } else {
+        all.iter().collect()
     };
     for _ in &to {
         // Whoever took the last one is asked first: one that is away costs one wait, not every other.

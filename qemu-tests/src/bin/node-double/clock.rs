@@ -24,9 +24,10 @@ pub(crate) fn read() -> anyhow::Result<()> {
 
 /// A program's command; once it is started, [`begin`] has it go on.
 pub(crate) fn command(program: &str) -> std::process::Command {
-    match MOVES.load(Ordering::Relaxed) {
-        true => clock::command(DOUBLE, program),
-        false => std::process::Command::new(program),
+    if MOVES.load(Ordering::Relaxed) {
+        clock::command(DOUBLE, program)
+    } else {
+        std::process::Command::new(program)
     }
 }
 

@@ -41,9 +41,10 @@ pub(crate) async fn run(units: &Units, unit: &str, file: &str) -> &'static str {
         println!("node: {unit}: {error:#}");
     }
     units.change(unit, |unit| {
-        (unit.active, unit.sub, unit.result) = match well {
-            true => ("inactive", "dead", "success"),
-            false => ("failed", "failed", "exit-code"),
+        (unit.active, unit.sub, unit.result) = if well {
+            ("inactive", "dead", "success")
+        } else {
+            ("failed", "failed", "exit-code")
         };
     });
     if well { "done" } else { "failed" }

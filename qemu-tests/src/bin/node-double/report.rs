@@ -164,9 +164,10 @@ impl Node {
                 "lastHeartbeatTime": now,
             })
         };
-        let message = match ready {
-            true => "kubelet is posting ready status",
-            false => "network plugin is not ready: cni config uninitialized",
+        let message = if ready {
+            "kubelet is posting ready status"
+        } else {
+            "network plugin is not ready: cni config uninitialized"
         };
         let room =
             json!({ "cpu": "2", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi" });

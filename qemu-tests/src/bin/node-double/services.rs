@@ -178,9 +178,10 @@ fn spawn(service: &Service) -> anyhow::Result<Child> {
         .environment
         .map(|path| std::fs::read_to_string(path).with_context(|| path.to_owned()));
     let variables = variables.transpose()?.unwrap_or_default();
-    let program = match service.program.starts_with('/') {
-        true => service.program.to_owned(),
-        false => crate::image::by_path(service.program, &variables),
+    let program = if service.program.starts_with('/') {
+        service.program.to_owned()
+    } else {
+        crate::image::by_path(service.program, &variables)
     };
     let mut command = Command::from(clock::command(&program));
     command

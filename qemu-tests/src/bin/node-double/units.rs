@@ -62,9 +62,10 @@ pub(crate) struct Units {
 impl Units {
     pub(crate) fn new() -> Self {
         let unit = |(name, runs): (&str, bool)| {
-            let (active, sub) = match runs {
-                true => ("active", "running"),
-                false => ("inactive", "dead"),
+            let (active, sub) = if runs {
+                ("active", "running")
+            } else {
+                ("inactive", "dead")
             };
             let unit = Unit {
                 active,

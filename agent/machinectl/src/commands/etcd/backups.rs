@@ -142,13 +142,14 @@ pub(super) async fn get(
     let call = machine.etcd_backup(EtcdBackupRequest { name });
     let stream = link.call(verb, call).await?;
     let (size, digest) = receive(common, link, verb, stream, write).await?;
-    match digest == told.sha256 {
-        true => Ok(format!("{size} bytes, sha256 {digest}")),
-        false => Err(Failure::failed(format!(
+    if digest == told.sha256 {
+        Ok(format!("{size} bytes, sha256 {digest}"))
+    } else {
+        Err(Failure::failed(format!(
             "{}: {} is not what was proven any more: its disk may be bad; nothing is kept",
             link.target(),
             told.name
         ))
-        .next("take another one: machinectl etcd backups")),
+        .next("take another one: machinectl etcd backups"))
     }
 }

@@ -156,13 +156,14 @@ pub(super) async fn alarms(session: &Session, args: &AlarmsArgs) -> Result<(), F
 
 pub(super) async fn defrag(common: &Common, session: &Session, force: bool) -> Result<(), Failure> {
     let verb = "etcd defrag";
-    let members = match common.node.is_empty() {
-        true => Vec::new(),
-        false => session
+    let members = if common.node.is_empty() {
+        Vec::new()
+    } else {
+        session
             .targets()?
             .iter()
             .map(|target| target.label().to_owned())
-            .collect(),
+            .collect()
     };
     let request = EtcdDefragmentRequest { members, force };
     let call =

@@ -43,9 +43,10 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
     let call = machine.etcd_leave(EtcdLeaveRequest { discard, force });
     let order = link.call(verb, call).await?.order;
     let (node, said) = (target.label(), session.said(&target));
-    let then = match discard {
-        true => command!("it joins anew: machinectl status --wait -n {}", said),
-        false => command!("it stays out until: machinectl etcd join -n {}", said),
+    let then = if discard {
+        command!("it joins anew: machinectl status --wait -n {}", said)
+    } else {
+        command!("it stays out until: machinectl etcd join -n {}", said)
     };
     files::print(&format!("{node}: ordered as {order}; {then}\n"))
 }

@@ -107,10 +107,8 @@ fn described(
         .and_then(MachineConfig::external_etcd)
         .unwrap_or_default();
     let external = external.iter().map(Endpoint::url).collect();
-    let given = |list: &Vec<String>, other: Vec<String>| match list.is_empty() {
-        true => other,
-        false => list.clone(),
-    };
+    let given =
+        |list: &Vec<String>, other: Vec<String>| if list.is_empty() { other } else { list.clone() };
     ClusterDescription {
         name: args.name.clone(),
         endpoint: endpoint(args.endpoint.as_ref().or(args.virtual_ip.as_ref())),
@@ -170,10 +168,11 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         return Err(Failure::usage("a new cluster has no control plane machine")
             .next("add --control-planes, or --secrets with those of the cluster to join"));
     }
-    let like = match args.force {
+    let like = if args.force {
         // What is replaced says nothing any more.
-        true => None,
-        false => checks::like(&folder, &secrets),
+        None
+    } else {
+        checks::like(&folder, &secrets)
     };
     check_endpoint(args, like.is_some(), &addresses)?;
     let members = match args.etcd_endpoints.len() + nodes.etcd_members.len() {
@@ -184,9 +183,10 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     };
     let mut nodes = nodes;
     // Who joins later looks for the others too, and is told where they are. What is replaced says nothing any more.
-    let before = match args.force {
-        true => Vec::new(),
-        false => checks::control_planes(&folder, &secrets),
+    let before = if args.force {
+        Vec::new()
+    } else {
+        checks::control_planes(&folder, &secrets)
     };
     for ip in before {
         if !nodes.control_planes.contains(&ip) {
@@ -214,9 +214,10 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
                 .next("name only the machines that are new; --force makes all of these anew, and keeps the old files"));
         }
     }
-    let context = match args.no_context {
-        true => None,
-        false => Some(NewContext::of(args, known.clone(), &secrets)?),
+    let context = if args.no_context {
+        None
+    } else {
+        Some(NewContext::of(args, known.clone(), &secrets)?)
     };
     files::folder(&folder, Access::Owner)?;
     if let Some(text) = text {

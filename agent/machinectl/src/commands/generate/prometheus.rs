@@ -17,12 +17,11 @@ const ALERTS: &str = include_str!("../../../dist/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../dist/dashboard.json");
 
 pub(super) fn run(common: &Common, args: &PrometheusArgs) -> Result<(), Failure> {
-    let nodes = match common.node.is_empty() {
-        true => {
-            let contexts = session::contexts()?;
-            contexts.choose(session::asked(common))?.nodes.clone()
-        }
-        false => crate::commands::context::nodes(&common.node)?,
+    let nodes = if common.node.is_empty() {
+        let contexts = session::contexts()?;
+        contexts.choose(session::asked(common))?.nodes.clone()
+    } else {
+        crate::commands::context::nodes(&common.node)?
     };
     if nodes.is_empty() {
         return Err(

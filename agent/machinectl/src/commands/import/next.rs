@@ -52,13 +52,14 @@ pub(super) fn wanted(
     let worker = membership.role == Some(Role::Worker);
     if worker || membership.joins {
         let folder = folder.display();
-        let why = match worker {
-            true => format!(
+        let why = if worker {
+            format!(
                 "a new cluster has no control plane machine: import one into {folder} first, or name the cluster's secrets"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "a JoinConfiguration is of a machine of a cluster that is there, and {folder} has no secrets of one"
-            ),
+            )
         };
         return Some(Wanted {
             why,

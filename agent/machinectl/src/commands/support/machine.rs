@@ -184,9 +184,10 @@ async fn questions<'a>(
         }
     }
     let units = heard.as_ref().map(there).unwrap_or_default();
-    let units = match units.is_empty() {
-        true => UNITS.map(str::to_owned).to_vec(),
-        false => units,
+    let units = if units.is_empty() {
+        UNITS.map(str::to_owned).to_vec()
+    } else {
+        units
     };
     for unit in units {
         let name = format!("logs/{unit}.txt");

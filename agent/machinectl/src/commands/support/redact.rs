@@ -76,9 +76,12 @@ impl Redactor {
             }
         }
         if let Some(encoded) = &*ENCODED {
-            let keep = |found: &Captures<'_>| match of_certificates(&found[0]) {
-                true => found[0].to_owned(),
-                false => REDACTED.to_owned(),
+            let keep = |found: &Captures<'_>| {
+                if of_certificates(&found[0]) {
+                    found[0].to_owned()
+                } else {
+                    REDACTED.to_owned()
+                }
             };
             text = encoded.replace_all(&text, keep).into_owned();
         }

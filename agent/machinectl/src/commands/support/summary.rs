@@ -77,9 +77,10 @@ impl Summary<'_> {
                 version.kubernetes_version.clone(),
                 status.generation.to_string(),
                 yes(status.settled),
-                match wait::is_node(status) {
-                    true => yes(status.node_ready),
-                    false => "-".to_owned(),
+                if wait::is_node(status) {
+                    yes(status.node_ready)
+                } else {
+                    "-".to_owned()
                 },
                 conditions.collect::<Vec<_>>().join(","),
             ]

@@ -65,9 +65,10 @@ fn row(machine: &Machine, look: Look, now: Instant) -> Row<'static> {
         Cell::from(status.role.clone()),
         Cell::from(status.generation.to_string()),
         told(status.settled),
-        match wait::is_node(status) {
-            true => told(status.node_ready),
-            false => Cell::from("-"),
+        if wait::is_node(status) {
+            told(status.node_ready)
+        } else {
+            Cell::from("-")
         },
         Cell::from(note).style(style),
     ]);

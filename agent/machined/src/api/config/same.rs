@@ -102,19 +102,18 @@ pub(super) fn same_kubernetes(
     } else {
         Vec::new()
     };
-    match problems.is_empty() {
-        true => Ok(()),
-        false => {
-            let message = format!(
-                "this machine runs Kubernetes {would}: {}",
-                problems.join("; ")
-            );
-            Err(convert::conflict(
-                FIELD,
-                message,
-                &format!("name {}", would.minor_alone()),
-            ))
-        }
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        let message = format!(
+            "this machine runs Kubernetes {would}: {}",
+            problems.join("; ")
+        );
+        Err(convert::conflict(
+            FIELD,
+            message,
+            &format!("name {}", would.minor_alone()),
+        ))
     }
 }
 

@@ -34,9 +34,10 @@ pub async fn answer(
     }
     let (text, bundle) = read_first(request.document).await?;
     let asked = selector(request.disk.unwrap_or_default())?;
-    let wish = match asked.is_empty() {
-        true => bundle.config.install_disk(),
-        false => &asked,
+    let wish = if asked.is_empty() {
+        bundle.config.install_disk()
+    } else {
+        &asked
     };
     let disk = install::choose(&disks, wish)
         .map_err(|refusal| convert::conflict("machine.install.disk", refusal.why, &refusal.next))?;

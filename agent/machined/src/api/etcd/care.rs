@@ -216,9 +216,10 @@ fn chosen(etcd: &EtcdSeen, request: &v1::EtcdDefragmentRequest) -> Result<Vec<Me
         let needed = members
             .iter()
             .find_map(|member| absence_refused(&members, member.id));
-        let why = match alone {
-            true => Some("it is the only member: the cluster stands still meanwhile".to_owned()),
-            false => needed,
+        let why = if alone {
+            Some("it is the only member: the cluster stands still meanwhile".to_owned())
+        } else {
+            needed
         };
         if let Some(why) = why {
             let why = format!("{why}; say that it is meant (force)");

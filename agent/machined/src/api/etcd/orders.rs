@@ -100,11 +100,12 @@ pub(in crate::api) async fn may_call_off(
     let survey = control.survey().await.map_err(Status::unavailable)?;
     let elsewhere = control.members_elsewhere().await;
     let out = |members: &Vec<Member>| !members.iter().any(|m| Some(m.id) == survey.own);
-    match elsewhere.is_ok_and(|members| out(&members)) {
-        true => Err(Status::failed_precondition(
+    if elsewhere.is_ok_and(|members| out(&members)) {
+        Err(Status::failed_precondition(
             "this machine is just leaving etcd, and its data is not set aside yet: ask again in some seconds",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

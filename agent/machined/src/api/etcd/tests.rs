@@ -50,9 +50,10 @@ fn seen(used: &[Option<u64>], read: bool) -> EtcdSeen {
         maintenance_lock: Probe::Absent,
         alarms_left: Vec::new(),
         members: used.iter().enumerate().map(member).collect(),
-        read: match read {
-            true => Probe::Seen(()),
-            false => Probe::Unreadable("no quorum".to_owned()),
+        read: if read {
+            Probe::Seen(())
+        } else {
+            Probe::Unreadable("no quorum".to_owned())
         },
     }
 }

@@ -205,9 +205,10 @@ mod tests {
         let cut = || Some(Status::unavailable("the agent ends"));
         let codes = async |stop: &CancellationToken, hangs: bool, cut| {
             let items = stream::iter([Ok(1)]);
-            let items = match hangs {
-                true => items.chain(stream::pending()).boxed(),
-                false => items.boxed(),
+            let items = if hangs {
+                items.chain(stream::pending()).boxed()
+            } else {
+                items.boxed()
             };
             let ends = async {
                 tokio::task::yield_now().await;

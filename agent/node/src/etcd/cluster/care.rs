@@ -99,9 +99,10 @@ impl EtcdClient {
     async fn status(&self, member: &Member, voter: &Voter) -> Probe<StatusResponse> {
         let asked = async {
             let listed = address(member).ok_or("its address is not known");
-            let (ip, mut client) = match member.id == voter.id {
-                true => (voter.ip, voter.client.clone()),
-                false => (listed?, self.connect(listed?).await?),
+            let (ip, mut client) = if member.id == voter.id {
+                (voter.ip, voter.client.clone())
+            } else {
+                (listed?, self.connect(listed?).await?)
             };
             let status = limited(client.status()).await;
             let status = status.map_err(|e| at_member(ip, e))?;

@@ -32,9 +32,10 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
         if left > 0 && random.random_bool(0.2) {
             left -= 1;
             let index = random.random_range(0..3);
-            match random.random_bool(0.7) {
-                true => this.kill_agent(index),
-                false => drop(this.etcds[index].take()),
+            if random.random_bool(0.7) {
+                this.kill_agent(index)
+            } else {
+                drop(this.etcds[index].take())
             }
         }
         left == 0

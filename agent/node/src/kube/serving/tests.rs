@@ -107,9 +107,10 @@ async fn a_look_takes_open_requests_from_the_watch() {
             "{}",
             asked.path
         );
-        match asked.path.contains("watch=true") {
-            true => (200, stream::iter(events.clone()).boxed()),
-            false => (200, stream::iter([Bytes::from(list.to_string())]).boxed()),
+        if asked.path.contains("watch=true") {
+            (200, stream::iter(events.clone()).boxed())
+        } else {
+            (200, stream::iter([Bytes::from(list.to_string())]).boxed())
         }
     })
     .await;

@@ -30,15 +30,17 @@ pub(super) async fn ask(look: &Look<'_>) -> Answers {
     };
     let begun = async {
         let peer_url = &desired.etcd.peer_url;
-        match look.bootstrap_ordered && desired.etcd.start.is_some() {
-            true => node.begun_elsewhere(entry, peer_url, address).await,
-            false => None,
+        if look.bootstrap_ordered && desired.etcd.start.is_some() {
+            node.begun_elsewhere(entry, peer_url, address).await
+        } else {
+            None
         }
     };
     let writes = async {
-        match desired.etcd.start.is_some() {
-            true => node.etcd_memory.writes.look().await,
-            false => None,
+        if desired.etcd.start.is_some() {
+            node.etcd_memory.writes.look().await
+        } else {
+            None
         }
     };
     let not_begun = look.seeks_cluster() || look.bootstrap_ordered;

@@ -54,9 +54,10 @@ impl Answers {
             hostname: facts::hostname(),
             boot: boot::boot_id(),
             up: boot::uptime(),
-            node_ip: match look.facts.node_ip.is_unspecified() {
-                true => Probe::Absent,
-                false => Probe::Seen(look.facts.node_ip),
+            node_ip: if look.facts.node_ip.is_unspecified() {
+                Probe::Absent
+            } else {
+                Probe::Seen(look.facts.node_ip)
             },
             addresses: look.facts.addresses.clone(),
             holds_virtual_ip,

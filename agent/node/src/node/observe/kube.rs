@@ -87,16 +87,17 @@ async fn minors(look: &Look<'_>) -> (Option<u16>, Option<u16>) {
         }
         None => !unit_note(kubelet::UNIT).exists(),
     };
-    let cluster = match starts && desired.minor(Part::Kubelet).is_some() {
-        true => look.node.cluster_minor(look.entry).await,
+    let cluster = if starts && desired.minor(Part::Kubelet).is_some() {
+        look.node.cluster_minor(look.entry).await
+    } else {
         // If the image lacks the data's version, this keeps an older API server from starting.
-        false => pins
-            .kubernetes_of_data
-            .filter(|minor| Some(*minor) > desired.minor(Part::ApiServer)),
+        pins.kubernetes_of_data
+            .filter(|minor| Some(*minor) > desired.minor(Part::ApiServer))
     };
-    let own = match pins.tries_api_server() {
-        true => look.node.api_server_minor(look.entry).await,
-        false => None,
+    let own = if pins.tries_api_server() {
+        look.node.api_server_minor(look.entry).await
+    } else {
+        None
     };
     (cluster, own)
 }
@@ -133,9 +134,10 @@ impl Answers {
             peers: self.peers,
             serving: self.serving,
             serving_reported: self.serving_reported,
-            proxy_left: match desired.role.has_node() && !desired.has_proxy() {
-                true => proxy::look(),
-                false => ProxyLeft::Nothing,
+            proxy_left: if desired.role.has_node() && !desired.has_proxy() {
+                proxy::look()
+            } else {
+                ProxyLeft::Nothing
             },
             applied: files::note(&note("applied")),
             renewed: machine.renewed.load(Ordering::Relaxed),

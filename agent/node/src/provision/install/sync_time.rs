@@ -47,9 +47,10 @@ fn told(mut times: Vec<Duration>) -> String {
     let place = (times.len() * 99).div_ceil(100).saturating_sub(1);
     let most = times.get(place).copied().unwrap_or_default();
     let milliseconds = most.as_secs_f64() * 1000.0;
-    let judged = match most <= ENOUGH {
-        true => "quick enough for etcd",
-        false => "too slow for etcd, which wants 10 ms: it will lose its leader under load",
+    let judged = if most <= ENOUGH {
+        "quick enough for etcd"
+    } else {
+        "too slow for etcd, which wants 10 ms: it will lose its leader under load"
     };
     format!("keeps 99 of 100 small writes within {milliseconds:.1} ms: {judged}")
 }

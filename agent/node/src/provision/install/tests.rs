@@ -251,9 +251,10 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
                 !whole,
                 "{when}"
             );
-            let then = match whole {
-                true => "–",
-                false => "the next start from the medium begins anew",
+            let then = if whole {
+                "–"
+            } else {
+                "the next start from the medium begins anew"
             };
             page += &format!("| {when} | {starts} | {then} |\n");
             bench.install(CUTS.len() - 1).await;

@@ -97,9 +97,10 @@ async fn store(
     sealed: bool,
 ) -> Result<(), RecordError> {
     let text = serde_json::to_string(rollout).map_err(|e| Error::Unreadable(e.to_string()))?;
-    let seal = match sealed {
-        true => Some(seal::seal(client, &text).await?),
-        false => None,
+    let seal = if sealed {
+        Some(seal::seal(client, &text).await?)
+    } else {
+        None
     };
     let object = json!({
         "apiVersion": "v1",

@@ -412,9 +412,10 @@ fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
         }),
         called_off: None,
         minors: None,
-        lacks: match status.looked_at == status.generation {
-            true => lacks.map(|stage| format!("{}: {}", stage.name, stage.message)),
-            false => Some("its agent has not looked at its config yet".to_owned()),
+        lacks: if status.looked_at == status.generation {
+            lacks.map(|stage| format!("{}: {}", stage.name, stage.message))
+        } else {
+            Some("its agent has not looked at its config yet".to_owned())
         },
     })
 }

@@ -62,11 +62,12 @@ fn corefile(config: &MachineConfig) -> Value {
             "forward . /etc/resolv.conf {\n       max_concurrent 1000\n    }".to_owned()
         }
     };
-    let cache = match gates::COREDNS_CACHES_OTHERS_ONLY.holds(*config.kubernetes_version()) {
-        true => format!(
+    let cache = if gates::COREDNS_CACHES_OTHERS_ONLY.holds(*config.kubernetes_version()) {
+        format!(
             "cache 30 {{\n       disable success {domain}\n       disable denial {domain}\n    }}"
-        ),
-        false => "cache 30".to_owned(),
+        )
+    } else {
+        "cache 30".to_owned()
     };
     let text = format!(
         ".:53 {{
@@ -122,9 +123,10 @@ fn daemon_set(config: &MachineConfig) -> Value {
         let mount = json!({ "name": name, "mountPath": path, "readOnly": true });
         push(&mut pod["containers"][0]["volumeMounts"], mount);
     }
-    let strategy = match gates::DAEMON_SET_SURGE.holds(version) {
-        true => json!({ "maxSurge": 1, "maxUnavailable": 0 }),
-        false => json!({ "maxUnavailable": 1 }),
+    let strategy = if gates::DAEMON_SET_SURGE.holds(version) {
+        json!({ "maxSurge": 1, "maxUnavailable": 0 })
+    } else {
+        json!({ "maxUnavailable": 1 })
     };
     let strategy = json!({ "type": "RollingUpdate", "rollingUpdate": strategy });
     workload("DaemonSet", json!({ "updateStrategy": strategy }), pod)

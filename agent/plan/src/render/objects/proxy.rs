@@ -148,9 +148,10 @@ fn daemon_set(config: &MachineConfig) -> Value {
 
 /// The host's `/usr` has the modules as well.
 fn host_directory(program: &Program) -> (&'static str, &'static str, Option<&'static str>) {
-    match program.from_host {
-        true => ("usr", "/usr", Some("Directory")),
-        false => ("lib-modules", "/lib/modules", None),
+    if program.from_host {
+        ("usr", "/usr", Some("Directory"))
+    } else {
+        ("lib-modules", "/lib/modules", None)
     }
 }
 

@@ -166,9 +166,10 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
         peer_urls: vec![format!("https://{url}:2380")],
         learner: false,
         leader: false,
-        applied: match answers {
-            true => Probe::Seen(9),
-            false => Probe::Unreadable("silent".to_owned()),
+        applied: if answers {
+            Probe::Seen(9)
+        } else {
+            Probe::Unreadable("silent".to_owned())
         },
     };
     let three = |last| {

@@ -79,9 +79,10 @@ fn voters(answer: &[bool]) -> Vec<Member> {
         }],
         learner: false,
         leader: false,
-        applied: match answers {
-            true => Probe::Seen(9),
-            false => Probe::Unreadable("silent".to_owned()),
+        applied: if *answers {
+            Probe::Seen(9)
+        } else {
+            Probe::Unreadable("silent".to_owned())
         },
     };
     (0..).zip(answer).map(member).collect()
@@ -315,9 +316,10 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
         // In another's turn nothing restarts what runs; what does not run is started.
         observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(1));
         let waits = said(&desired, &observed);
-        match restarts {
-            true => assert!(waits.contains("cp1 holds the maintenance lock"), "{waits}"),
-            false => assert!(waits.starts_with(expected), "{expected}: {waits}"),
+        if restarts {
+            assert!(waits.contains("cp1 holds the maintenance lock"), "{waits}")
+        } else {
+            assert!(waits.starts_with(expected), "{expected}: {waits}")
         }
     }
     // A manager that does not answer is no reason to restart anything.
@@ -394,9 +396,10 @@ fn by_order_the_unit_stops_before_its_data_is_touched() {
             (without(dead()), false, end),
         ] {
             let mut observed = ordered(&desired, verb.clone(), observed);
-            observed.orders.etcd_runs = match locked {
-                true => Probe::Seen(()),
-                false => Probe::Absent,
+            observed.orders.etcd_runs = if locked {
+                Probe::Seen(())
+            } else {
+                Probe::Absent
             };
             observed.orders.restored = Restored::Nothing;
             let said = said(&desired, &observed);

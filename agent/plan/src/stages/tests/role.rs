@@ -50,9 +50,10 @@ fn member(answers: bool) -> Member {
         peer_urls: vec![OWN.to_owned()],
         learner: false,
         leader: answers,
-        applied: match answers {
-            true => Probe::Seen(9),
-            false => Probe::Unreadable("silent".to_owned()),
+        applied: if answers {
+            Probe::Seen(9)
+        } else {
+            Probe::Unreadable("silent".to_owned())
         },
     }
 }

@@ -92,9 +92,10 @@ fn the_table_of_containerds_settings_is_its_own() {
                     // Names that others may have, too, and settings that are a runtime's own.
                     let any = way.ends_with("/runtimes") || way == "stream_processors";
                     let name = if any { "*" } else { name };
-                    match way.ends_with("/runtimes/*") && name == "options" {
-                        true => drop(found.insert(format!("{way}/options any"))),
-                        false => below(&format!("{way}/{name}"), value, found),
+                    if way.ends_with("/runtimes/*") && name == "options" {
+                        found.insert(format!("{way}/options any"));
+                    } else {
+                        below(&format!("{way}/{name}"), value, found)
                     }
                 }
                 return;

@@ -154,9 +154,10 @@ impl EtcdMachine {
                 && m.peer_urls.contains(&desired.etcd.peer_url)
         };
         let listed = |all: &Vec<Member>| all.iter().any(here);
-        match elsewhere.members.seen().is_some_and(|all| !listed(all)) {
-            true => elsewhere,
-            false => asked,
+        if elsewhere.members.seen().is_some_and(|all| !listed(all)) {
+            elsewhere
+        } else {
+            asked
         }
     }
 

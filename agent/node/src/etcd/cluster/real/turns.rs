@@ -51,10 +51,7 @@ async fn a_turn_is_one_machines_until_it_gives_it_back_or_is_gone() {
     );
     let taken = (taken.0.unwrap(), taken.1.unwrap());
     assert_ne!(taken.0, taken.1);
-    let (one, other) = match taken.0 {
-        true => (one, other),
-        false => (other, one),
-    };
+    let (one, other) = if taken.0 { (one, other) } else { (other, one) };
     assert_eq!(seen().await.maintenance_lock, one);
     // Once more by an agent that was killed before it heard of it; the other only looks again.
     assert!(cluster.try_lock(&at, &one, None).await.unwrap());

@@ -290,9 +290,10 @@ impl ManagerDouble {
 
     #[zbus(property)]
     fn system_state(&self) -> String {
-        match self.0.lock().unwrap().down {
-            true => "stopping".to_owned(),
-            false => "running".to_owned(),
+        if self.0.lock().unwrap().down {
+            "stopping".to_owned()
+        } else {
+            "running".to_owned()
         }
     }
 

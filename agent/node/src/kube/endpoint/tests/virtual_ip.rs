@@ -97,12 +97,11 @@ impl LabMachine {
 
     /// Whether it hears its peer, and is heard.
     fn hears(&self, whole: bool) {
-        let rules = match whole {
-            true => "table inet cut\ndelete table inet cut\n",
-            false => {
-                "table inet cut {\n chain in { type filter hook input priority 0; policy drop; }\n \
+        let rules = if whole {
+            "table inet cut\ndelete table inet cut\n"
+        } else {
+            "table inet cut {\n chain in { type filter hook input priority 0; policy drop; }\n \
                  chain out { type filter hook output priority 0; policy drop; }\n}\n"
-            }
         };
         self.space.load(rules).unwrap();
     }
@@ -132,9 +131,10 @@ fn second(shared: IpAddr) -> IpAddr {
 }
 
 fn config(shared: IpAddr) -> machine_config::MachineConfig {
-    let (pods, services) = match shared.is_ipv4() {
-        true => ("10.244.0.0/16", "10.96.0.0/16"),
-        false => ("fd44::/56", "fd96::/112"),
+    let (pods, services) = if shared.is_ipv4() {
+        ("10.244.0.0/16", "10.96.0.0/16")
+    } else {
+        ("fd44::/56", "fd96::/112")
     };
     let text = format!(
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine:\n  role: controlplane\n  hostname: n1\n\
