@@ -33,13 +33,13 @@ fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
             if api.is_empty() {
                 Ok(())
             } else {
-                on_namespaces((DOUBLE, &["cp1"]), &suite, &api, &results)
+                on_namespaces(DOUBLE, &["cp1"], &suite, &api, &results)
             }
         });
         let rest = if rest.is_empty() {
             Ok(())
         } else {
-            on_booted(("conformance", &image), &suite, &rest, &results)
+            on_booted("conformance", &image, &suite, &rest, &results)
         };
         (api.join().unwrap_or_else(|why| resume_unwind(why)), rest)
     });

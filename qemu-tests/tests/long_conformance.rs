@@ -11,7 +11,7 @@ fn thirty_conformance_tests_pass() -> anyhow::Result<()> {
     let tests = suite.named(include_str!("long_conformance/thirty.txt").lines())?;
     ensure!(tests.len() == 30, "the list names {}", tests.len());
     let results = Results::at(shop.path())?;
-    on_booted(("thirty", &Image::from_env()?), &suite, &tests, &results)?;
+    on_booted("thirty", &Image::from_env()?, &suite, &tests, &results)?;
     shop.done();
     Ok(())
 }

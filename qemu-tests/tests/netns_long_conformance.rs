@@ -9,7 +9,7 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 fn conformance_tests_of_the_api_pass() -> anyhow::Result<()> {
     let (suite, shop) = (Suite::built()?, Workshop::new("api-results")?);
     let (tests, results) = (suite.without_pods()?, Results::at(shop.path())?);
-    on_namespaces((DOUBLE, &["cp1", "cp2", "cp3"]), &suite, &tests, &results)?;
+    on_namespaces(DOUBLE, &["cp1", "cp2", "cp3"], &suite, &tests, &results)?;
     shop.done();
     Ok(())
 }

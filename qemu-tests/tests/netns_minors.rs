@@ -65,7 +65,8 @@ fn refused(cluster: &Cluster, args: &[&str], words: &[&str]) -> anyhow::Result<(
 
 fn made(
     story: &str,
-    (serving, working): (&[&str], &[&str]),
+    serving: &[&str],
+    working: &[&str],
     more: &str,
 ) -> anyhow::Result<(Cluster, String)> {
     let all = [serving, working].concat();
@@ -123,7 +124,7 @@ fn web_is_ready(cluster: &mut Cluster) -> anyhow::Result<usize> {
 
 #[test]
 fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow::Result<()> {
-    let (mut cluster, release) = made("netns-minors", (&SERVING, &ALL[3..]), "")?;
+    let (mut cluster, release) = made("netns-minors", &SERVING, &ALL[3..], "")?;
     apply(&mut cluster, WEB)?;
     cluster.until_kubectl("wait --for=jsonpath={.status.readyReplicas}=3 deployment/web")?;
     ensure!(
@@ -204,7 +205,7 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
 -> anyhow::Result<()> {
     let more =
         format!("  apiServer: {{{REMOVED}timeoutForControlPlane: 1m}}\n  etcd: {{runAs: unit}}\n");
-    let (mut cluster, release) = made("netns-minors-refused", (&["cp1"], &["w1"]), &more)?;
+    let (mut cluster, release) = made("netns-minors-refused", &["cp1"], &["w1"], &more)?;
     let objects = apply(&mut cluster, IN_THE_WAY)?;
     refused(
         &cluster,

@@ -12,8 +12,8 @@ fn an_old_api_server_and_an_old_kubelet_are_not_started() -> anyhow::Result<()> 
     let own = std::env::var("KUBERNETES_VERSION")?;
     let named = |version: &str| format!("kubernetesVersion: {version}");
     cluster.with_slots(&ALL)?;
-    cluster.plays("cp2", "1.0.0", (&format!("{own} v1.31.0"), "v3.7.0"))?;
-    cluster.plays("w1", "1.0.0", ("v1.31.0", "v3.7.0"))?;
+    cluster.plays("cp2", "1.0.0", &format!("{own} v1.31.0"), "v3.7.0")?;
+    cluster.plays("w1", "1.0.0", "v1.31.0", "v3.7.0")?;
     for name in &ALL[1..] {
         cluster.change(name, &named(&own), &named("v1.31.0"))?;
     }

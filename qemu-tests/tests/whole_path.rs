@@ -80,12 +80,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
         "{limit}"
     );
     a_second_cluster_is_refused(home, &node)?;
-    what_is_taken_out_goes_and_what_is_refused_is_said(
-        home,
-        &mut machine,
-        &node,
-        (&config, &text),
-    )?;
+    what_is_taken_out_goes_and_what_is_refused_is_said(home, &mut machine, &node, &config, &text)?;
 
     // The agent has reconciled two configs since the pod wrote its mirror file.
     let untouched = "test -s /etc/containerd/certs.d/_default/hosts.toml && \
@@ -112,7 +107,8 @@ fn what_is_taken_out_goes_and_what_is_refused_is_said(
     home: &Path,
     machine: &mut Machine,
     node: &str,
-    (config, plain): (&str, &str),
+    config: &str,
+    plain: &str,
 ) -> anyhow::Result<()> {
     let path = home.join("plain.yaml");
     let nftables = plain.replacen("\ncluster:\n", "\ncluster:\n  proxy: {mode: nftables}\n", 1);

@@ -164,7 +164,8 @@ pub(super) fn carry(args: Vec<Written>, same: &[(&str, &str)], to: &Place, accou
 /// What a control plane component has in kubeadm's documents and here.
 pub(super) fn component(
     section: &mut Section,
-    (program, same): (Program, &[(&str, &str)]),
+    program: Program,
+    same: &[(&str, &str)],
     to: &Place,
     account: &mut Account,
 ) {
@@ -176,7 +177,7 @@ pub(super) fn component(
     // etcd has none in kubeadm's documents.
     let mounted = (program != Program::Etcd).then(|| section.take("extraVolumes"));
     let mut volumes = volumes::read(mounted.flatten(), &written, account);
-    args.retain(|arg| !files::brought(arg, (&mut volumes.kept, to), account));
+    args.retain(|arg| !files::brought(arg, &mut volumes.kept, to, account));
     // The program would not start without the file.
     let mut left = Vec::new();
     args.retain(|arg| {

@@ -188,7 +188,7 @@ fn components(section: &mut Section, account: &mut Account) {
     let api_server = section.take("apiServer");
     account.section(api_server, |account, section| {
         let to = at(&["cluster", "apiServer"]);
-        args::component(section, (Program::ApiServer, API_SERVER), &to, account);
+        args::component(section, Program::ApiServer, API_SERVER, &to, account);
         account.carry_list(section.take("certSANs"), &to.key("certSANs"));
         start_timeout(section.take("timeoutForControlPlane"), account);
     });
@@ -202,7 +202,7 @@ fn components(section: &mut Section, account: &mut Account) {
     ] {
         let component = section.take(name);
         account.section(component, |account, section| {
-            args::component(section, (program, same), &at(&["cluster", name]), account);
+            args::component(section, program, same, &at(&["cluster", name]), account);
         });
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn carry(section: &mut Section, account: &mut Account) {
     });
     let local = section.take("local");
     account.section(local, |account, section| {
-        args::component(section, (Program::Etcd, ETCD), &to, account);
+        args::component(section, Program::Etcd, ETCD, &to, account);
         for name in ["serverCertSANs", "peerCertSANs"] {
             account.carry_list(section.take(name), &to.key(name));
         }

@@ -44,7 +44,8 @@ const FIELDS: [(&str, &str); 6] = [
 /// is not needed then.
 pub(super) fn brought(
     arg: &Written,
-    (volumes, to): (&mut Vec<(Value, Origin)>, &Place),
+    volumes: &mut Vec<(Value, Origin)>,
+    to: &Place,
     account: &mut Account,
 ) -> bool {
     let text = account.files.get(&arg.value).cloned();

@@ -40,7 +40,8 @@ fn name(item: &Item) -> Option<&str> {
 pub(super) fn of(
     init: Option<Item>,
     join: Option<Item>,
-    (words, has_cluster): (&Words, bool),
+    words: &Words,
+    has_cluster: bool,
     account: &mut Account,
 ) -> InitOrJoin {
     // What all machines share is also in the folder's other configs.

@@ -163,7 +163,7 @@ pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     }
     let init = found.take(documents::INIT);
     let join = found.take(documents::JOIN);
-    account.joins = node::machine(init, join, (words, had_cluster), &mut account);
+    account.joins = node::machine(init, join, words, had_cluster, &mut account);
     if let Some(config) = others.filter(|_| account.joins || words.was.is_none()) {
         like::first(config, &mut account);
     }

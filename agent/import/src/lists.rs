@@ -62,7 +62,7 @@ pub(super) fn without(
     }
     let stay = !words.is_empty();
     let faults = gone.into_iter();
-    let faults = faults.map(|(word, fault)| told(word.trim(), (named, stay), fault));
+    let faults = faults.map(|(word, fault)| told(word.trim(), named, stay, fault));
     Some((stay.then(|| with(&words)), faults.collect()))
 }
 
@@ -89,7 +89,7 @@ fn judged(draft: &Draft, index: usize, value: Value, probes: &mut usize) -> Opti
 }
 
 /// Names the word, and says whether others stay.
-fn told(word: &str, (named, stay): (bool, bool), fault: Fault) -> Fault {
+fn told(word: &str, named: bool, stay: bool, fault: Fault) -> Fault {
     let name = word.split('=').next().unwrap_or(word);
     let message = if named && !fault.message.contains(name) {
         format!("{name} {}", fault.message)

@@ -35,11 +35,12 @@ const NO_UPLOAD: &str = "keys are in ClusterSecrets and never uploaded";
 pub(super) fn machine(
     init: Option<Item>,
     join: Option<Item>,
-    (words, has_cluster): (&Words, bool),
+    words: &Words,
+    has_cluster: bool,
     account: &mut Account,
 ) -> bool {
     let InitOrJoin { init, join, joins } =
-        init_or_join::of(init, join, (words, has_cluster), account);
+        init_or_join::of(init, join, words, has_cluster, account);
     let anothers = init
         .as_ref()
         .is_some_and(|init| init_or_join::is_anothers(init, words));

@@ -92,7 +92,7 @@ impl Draft {
                     kept.push(unsaid(asked, problem));
                     continue;
                 };
-                match self.mend((index, entry, below.as_deref()), &problem, &mut probes) {
+                match self.mend(index, entry, below.as_deref(), &problem, &mut probes) {
                     Some((how, told)) => {
                         if seen.insert(index) {
                             left.extend(told);
@@ -103,7 +103,7 @@ impl Draft {
                         // All machines of a cluster that is there have its ranges.
                         let moves = !matches!(self.origin(&PODS), Some(Origin::Flag(_)))
                             && self.origin(&PODS[..2]).is_none();
-                        let fault = with_flag((asked, moves), entry, fault(problem));
+                        let fault = with_flag(asked, moves, entry, fault(problem));
                         let mut told = entry.origin.finding(fault);
                         // A part of a list's entry has the same name in the input.
                         if entry.adds && entry.value.is_object() && !told.file.is_empty() {
@@ -135,7 +135,9 @@ impl Draft {
     /// What becomes of an entry with a problem, and what is to be said of it; none where the import is refused for it.
     fn mend(
         &self,
-        (index, entry, below): (usize, &Entry, Option<&str>),
+        index: usize,
+        entry: &Entry,
+        below: Option<&str>,
         problem: &Problem,
         probes: &mut usize,
     ) -> Option<(Mended, Vec<Finding>)> {
@@ -188,7 +190,7 @@ const MOVING: [&str; 4] = ["stable", "latest", "ci/", "k8s-"];
 
 /// A published file is seldom complete: whoever imports it is told the word that goes before what is written.
 /// `moves`: whether the pods' range is still to be said.
-fn with_flag((asked, moves): (&Asked, bool), entry: &Entry, fault: Fault) -> Fault {
+fn with_flag(asked: &Asked, moves: bool, entry: &Entry, fault: Fault) -> Fault {
     let mut flags = FLAGS.iter().filter(|(_, flag)| asked.flags.contains(flag));
     let flag = flags.find(|(path, _)| at(path) == entry.at);
     // An address is right by itself, or it is not; ranges can make room for it.

@@ -33,7 +33,7 @@ const KUBECTL: &str = "#!/bin/sh\necho \"asked $*\"\necho 'token: kubectl-saw-th
     while read -r line; do case $line in *server:*) echo \"$line\" ;; esac; done <\"${1#--kubeconfig=}\"\n";
 
 /// A local cluster as `cluster create` of every release has described it.
-fn local_cluster(home: &Path, (api, kubernetes): (u16, u16)) {
+fn local_cluster(home: &Path, api: u16, kubernetes: u16) {
     let folder = home.join(".local/state/machinectl/clusters/local");
     std::fs::create_dir_all(&folder).unwrap();
     let machine = serde_json::json!({
@@ -66,7 +66,7 @@ fn a_local_clusters_api_is_asked_where_this_computer_reaches_it() {
             "a cluster elsewhere: {text}"
         );
     }
-    local_cluster(home, (port, 16443));
+    local_cluster(home, port, 16443);
     for text in <[String; 2]>::from(asked()) {
         assert!(text.contains("https://127.0.0.1:16443"), "{text}");
         assert!(!text.contains("server: https://10.0.2.15"), "{text}");

@@ -108,7 +108,8 @@ impl Fallback {
         &mut self,
         entry: &Entry,
         loops: &[Looping],
-        (observed, stages): (&Observed, &[StageStatus]),
+        observed: &Observed,
+        stages: &[StageStatus],
         now: Instant,
     ) -> bool {
         let generation = entry.generation.number;

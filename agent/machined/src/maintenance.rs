@@ -64,7 +64,8 @@ async fn wait(
     if let Some(installer) = installer {
         tokio::spawn(unattended::run(
             Arc::clone(&installer),
-            (operators, anchored),
+            operators,
+            anchored,
             Arc::clone(&board),
         ));
         return Ok(

@@ -55,7 +55,8 @@ impl Minors {
     /// Takes in what a look saw, and says whether anything has changed.
     pub fn note(
         &mut self,
-        (ledger, board): (&Ledger, &Board),
+        ledger: &Ledger,
+        board: &Board,
         entry: &Entry,
         look: &Intermediates,
     ) -> bool {
@@ -95,7 +96,7 @@ impl Minors {
             Some(Verdict::CannotTell(_)) | None => None,
         };
         let changed = ledger.change_pins(|pins| {
-            let pins = pins.holding(config, (in_cluster, observed.etcd.data.seen().is_some()));
+            let pins = pins.holding(config, in_cluster, observed.etcd.data.seen().is_some());
             tried.into_iter().fold(pins, Pins::tried)
         });
         // The ledger remembers that it cannot be written, and the look says so.

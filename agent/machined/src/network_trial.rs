@@ -37,7 +37,7 @@ pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
             continue;
         }
         let now = reachability::witnesses(&ledger).await;
-        if judge(&ledger, &board, (number, before), now, began.elapsed()) {
+        if judge(&ledger, &board, number, before, now, began.elapsed()) {
             wake.wake();
         }
     }
@@ -47,7 +47,8 @@ pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
 fn judge(
     ledger: &Ledger,
     board: &Board,
-    (number, before): (u64, Witnesses),
+    number: u64,
+    before: Witnesses,
     now: Witnesses,
     passed: Duration,
 ) -> bool {
@@ -105,7 +106,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let ledger = configured(directory.path());
         let board = Board::default();
-        let judge = |now, passed| judge(&ledger, &board, ledger.unproven().unwrap(), now, passed);
+        let judge = |now, passed| {
+            let (number, before) = ledger.unproven().unwrap();
+            judge(&ledger, &board, number, before, now, passed)
+        };
         let in_force = || ledger.current().unwrap().generation.number;
 
         changed(&ledger, "good", BOTH);

@@ -42,7 +42,7 @@ pub async fn run() -> anyhow::Result<()> {
             _ => wish.patience,
         };
         let ready = !Path::new(LEAVING).exists() && {
-            let said = ready(&wish, &mut client, (&mut pace, doubt)).await;
+            let said = ready(&wish, &mut client, &mut pace, doubt).await;
             blip.ready(said, told == Some(true), &wish)
         };
         if told != Some(ready) {
@@ -143,7 +143,8 @@ impl Pace {
 async fn ready(
     wish: &Wish,
     kept: &mut Option<KubeClient>,
-    (pace, doubt): (&mut Pace, Duration),
+    pace: &mut Pace,
+    doubt: Duration,
 ) -> Readiness {
     if kept.is_none() {
         *kept = client(wish.server);
@@ -190,7 +191,7 @@ async fn lives(client: &KubeClient, within: Duration) -> bool {
 fn client(server: SocketAddr) -> Option<KubeClient> {
     let authority = std::fs::read_to_string(format!("{PKI}/ca.crt")).ok()?;
     let host = server.ip().to_string();
-    let connector = Connector::new((&host, server.port()), &authority, None);
+    let connector = Connector::new(&host, server.port(), &authority, None);
     connector.ok().map(KubeClient::new)
 }
 

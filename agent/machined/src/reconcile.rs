@@ -126,8 +126,9 @@ impl Reconciler {
                 .tell(board, (ledger, &entry), told, &stages, known_wrong)
                 .await;
             let now = Instant::now();
-            let seen = (&observed, &stages[..]);
-            let other = self.fallback.note(&entry, &loops, seen, now);
+            let other = self
+                .fallback
+                .note(&entry, &loops, &observed, &stages[..], now);
             let settled_for = settled_for(&observed);
             let node_ready = observed.kube.node.seen().is_some_and(|node| node.ready);
             let intermediates = Intermediates {
@@ -137,7 +138,7 @@ impl Reconciler {
             };
             let other = self
                 .minors
-                .note((&self.ledger, &self.board), &entry, &intermediates)
+                .note(&self.ledger, &self.board, &entry, &intermediates)
                 || other;
             self.publish(&entry, intermediates, node_ready, &stages, looks);
             before = stages;

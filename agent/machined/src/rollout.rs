@@ -152,8 +152,10 @@ impl Rollouts {
                 .insert(term.unwrap_or_else(|| Term::new(&rollout)));
             term.look(
                 self,
-                (&client, &Machines::new(entry)?),
-                (&rollout, &revision),
+                &client,
+                &Machines::new(entry)?,
+                &rollout,
+                &revision,
                 memory.unfetched.as_deref(),
             )
             .await

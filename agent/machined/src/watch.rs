@@ -189,7 +189,7 @@ impl Watch {
         let loaded = config.kernel_modules().iter().all(|name| has_module(name));
         let sysctl = self.said(SYSCTL, sysctl.exit_status != 0, true).await;
         let modules = self.said(MODULES, modules.exit_status != 0, loaded).await;
-        let mut found = refused(config, (&sysctl, &modules), has_parameter);
+        let mut found = refused(config, &sysctl, &modules, has_parameter);
         let mut of_devices = <[UnitLog; 4]>::default();
         for (unit, log) in devices::UNITS.into_iter().zip(&mut of_devices) {
             if let Some(seen) = told(unit) {

@@ -248,9 +248,8 @@ impl Kube {
             None => connector::host_and_port(&read.server)
                 .ok_or_else(|| format!("{path}: its server is not https://HOST:PORT"))?,
         };
-        let connector =
-            Connector::new((host.as_str(), port), &read.authority, Some(&read.identity))
-                .map_err(|why| format!("{path}: {why}"))?;
+        let connector = Connector::new(host.as_str(), port, &read.authority, Some(&read.identity))
+            .map_err(|why| format!("{path}: {why}"))?;
         let client = KubeClient::new(connector);
         *self.cached() = Some((key, client.clone()));
         Ok(client)

@@ -433,7 +433,8 @@ fn read<T: serde::de::DeserializeOwned>(
 fn read_known<T: serde::de::DeserializeOwned>(
     directory: &Path,
     file: &str,
-    (known, version): (u32, fn(&T) -> u32),
+    known: u32,
+    version: fn(&T) -> u32,
 ) -> Result<Option<T>, LedgerError> {
     let kept = read(directory, file)?;
     match kept.as_ref().map(version) {

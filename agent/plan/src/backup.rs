@@ -184,12 +184,14 @@ pub struct Now {
 
 /// Whether something is to be done here. `sends`: there is storage for them.
 pub fn due(
-    (interval, sends): (Duration, bool),
-    (members, own): (&[Member], MemberId),
+    interval: Duration,
+    sends: bool,
+    members: &[Member],
+    own: MemberId,
     seen: &BackupsSeen,
     now: Now,
 ) -> Option<Due> {
-    if takes(interval, (members, own), seen, now) {
+    if takes(interval, members, own, seen, now) {
         return Some(Due::Take);
     }
     (sends && must_send(seen, now)).then_some(Due::Send)
@@ -200,7 +202,8 @@ pub fn due(
 /// without end.
 fn takes(
     interval: Duration,
-    (members, own): (&[Member], MemberId),
+    members: &[Member],
+    own: MemberId,
     seen: &BackupsSeen,
     now: Now,
 ) -> bool {

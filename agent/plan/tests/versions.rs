@@ -288,13 +288,14 @@ fn an_older_minor_runs_from_its_folder_and_kube_proxy_from_its_nodes() {
     let config = support::config(&config_text(35, "embedded"));
     let pins = Pins::default().holding(
         &Pins::default().run(config.clone(), &image("v1.35.3", "v3.6.1")),
-        (true, true),
+        true,
+        true,
     );
     let raise = Raise {
         part: Part::ApiServer,
         minor: 36,
     };
-    let pins = pins.raised(raise, 35, (Version::default(), ""));
+    let pins = pins.raised(raise, 35, Version::default(), "");
     let config = pins.run(config, &image("v1.36.8 v1.35.3", "v3.7.4 v3.6.1"));
     let files = support::files(&config);
     for (file, words) in [

@@ -14,7 +14,8 @@ use crate::{
 
 /// Boots a control plane and a worker for the story of this name, and runs the tests on them.
 pub fn on_booted(
-    (story, image): (&str, &Image),
+    story: &str,
+    image: &Image,
     suite: &Suite,
     tests: &[Test],
     results: &Results,

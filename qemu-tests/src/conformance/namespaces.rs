@@ -7,7 +7,8 @@ use crate::netns::{Cluster, Net};
 
 /// Runs them on control planes of these names, as `gen config` describes them. `double` is what is around their agents.
 pub fn on_namespaces(
-    (double, names): (&str, &[&str]),
+    double: &str,
+    names: &[&str],
     suite: &Suite,
     tests: &[Test],
     results: &Results,

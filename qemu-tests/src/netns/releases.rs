@@ -54,14 +54,12 @@ impl Cluster {
         let (oldest, between, etcd) = (version("v1.35")?, version("v1.36")?, version("v3.6")?);
         let newest = std::env::var("KUBERNETES_VERSION")?;
         for name in names {
-            self.plays(name, "1.0.0", (&oldest, &etcd))?;
+            self.plays(name, "1.0.0", &oldest, &etcd)?;
             self.plays(
                 name,
                 "1.1.0",
-                (
-                    &format!("{newest} {between} {oldest}"),
-                    &format!("v3.7.0 {etcd}"),
-                ),
+                &format!("{newest} {between} {oldest}"),
+                &format!("v3.7.0 {etcd}"),
             )?;
             self.change(
                 name,
@@ -80,7 +78,8 @@ impl Cluster {
         &self,
         name: &str,
         version: &str,
-        (kubernetes, etcd): (&str, &str),
+        kubernetes: &str,
+        etcd: &str,
     ) -> anyhow::Result<()> {
         let file = self
             .home()

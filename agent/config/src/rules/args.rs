@@ -40,14 +40,14 @@ pub(super) fn judge(
             report.value(&at.key("value"), fault);
         }
         let later = gated(LATER_GATES).and_then(|()| others(flag, program, LATER_OWNED));
-        let has = |version| known::arg(program, (flag, &arg.value), version);
+        let has = |version| known::arg(program, flag, &arg.value, version);
         let known = version.map_or(Ok(()), has);
         match (later, known) {
             (Err(fault), _) | (_, Err(Wrong::Name(fault))) => report.later(&at.key("name"), fault),
             (_, Err(Wrong::Value(fault))) => report.later(&at.key("value"), fault),
             _ if !right => {}
             _ => {
-                let judged = |version| values::judge(program, (flag, &arg.value), version);
+                let judged = |version| values::judge(program, flag, &arg.value, version);
                 if let Some(Err(fault)) = version.map(judged) {
                     report.later(&at.key("value"), fault);
                 }
@@ -83,7 +83,8 @@ pub(super) fn files(
     args: &[Arg],
     program: Program,
     at: &Path,
-    (there, hint): (impl Fn(&std::path::Path) -> bool, &str),
+    there: impl Fn(&std::path::Path) -> bool,
+    hint: &str,
     report: &mut Report<'_>,
 ) {
     for (index, Arg { name, value }) in args.iter().enumerate() {

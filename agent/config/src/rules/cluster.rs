@@ -85,14 +85,21 @@ pub(super) fn judge(
     let etcd_members = etcd::members(&member, &etcd_at, report);
     let etcd_run_as = etcd::run_as(&member, &etcd_at, report);
     let etcd_backup = backup::judge(member.backup, &etcd_at.key("backup"), report);
-    let args = (member.extra_args, member.extra_volumes);
-    let sans = (&member.server_cert_sans[..], &member.peer_cert_sans[..]);
-    let etcd_component = components::member(args, sans, &etcd_at, version, report);
+    let etcd_component = components::member(
+        member.extra_args,
+        member.extra_volumes,
+        &member.server_cert_sans[..],
+        &member.peer_cert_sans[..],
+        &etcd_at,
+        version,
+        report,
+    );
 
     let built_in = matches!(section.network_addon.kind, NetworkAddonKind::Bridge);
     let (pod_subnets, service_subnets) = subnets::judge(
         &section.networking,
-        (&controller_manager.extra_args, built_in),
+        &controller_manager.extra_args,
+        built_in,
         &at.key("networking"),
         version,
         report,

@@ -19,7 +19,8 @@ pub(super) fn api_server(
 ) -> Component {
     let mut api_server = component(
         api.extra_args,
-        (api.extra_volumes, &api.files),
+        api.extra_volumes,
+        &api.files,
         Program::ApiServer,
         at,
         version,
@@ -43,7 +44,7 @@ pub(super) fn api_server(
         ),
         (&program_files::TRACING, api.tracing_configuration),
     ];
-    program_files::judge(&mut api_server, (api.files, typed), at, version, report);
+    program_files::judge(&mut api_server, api.files, typed, at, version, report);
     api_server
 }
 
@@ -55,14 +56,21 @@ pub(super) fn controller_manager(
 ) -> Component {
     let mut controller_manager = component(
         manager.extra_args,
-        (manager.extra_volumes, &manager.files),
+        manager.extra_volumes,
+        &manager.files,
         Program::ControllerManager,
         at,
         version,
         report,
     );
-    let files = (manager.files, Vec::new());
-    program_files::judge(&mut controller_manager, files, at, version, report);
+    program_files::judge(
+        &mut controller_manager,
+        manager.files,
+        Vec::new(),
+        at,
+        version,
+        report,
+    );
     controller_manager
 }
 
@@ -74,26 +82,42 @@ pub(super) fn scheduler(
 ) -> Component {
     let mut scheduler = component(
         own.extra_args,
-        (own.extra_volumes, &own.files),
+        own.extra_volumes,
+        &own.files,
         Program::Scheduler,
         at,
         version,
         report,
     );
-    let files = (own.files, vec![(&program_files::SCHEDULER, own.config)]);
-    program_files::judge(&mut scheduler, files, at, version, report);
+    program_files::judge(
+        &mut scheduler,
+        own.files,
+        vec![(&program_files::SCHEDULER, own.config)],
+        at,
+        version,
+        report,
+    );
     scheduler
 }
 
 pub(super) fn member(
-    (args, volumes): (Vec<ArgSection>, Vec<VolumeSection>),
-    (server_sans, peer_sans): (&[String], &[String]),
+    args: Vec<ArgSection>,
+    volumes: Vec<VolumeSection>,
+    server_sans: &[String],
+    peer_sans: &[String],
     at: &Path,
     version: Option<KubernetesVersion>,
     report: &mut Report<'_>,
 ) -> Component {
-    let no_files = (volumes, &BTreeMap::new());
-    let mut member = component(args, no_files, Program::Etcd, at, version, report);
+    let mut member = component(
+        args,
+        volumes,
+        &BTreeMap::new(),
+        Program::Etcd,
+        at,
+        version,
+        report,
+    );
     etcd::metrics(&member.extra_args, &at.key("extraArgs"), report);
     etcd::timers(&member.extra_args, &at.key("extraArgs"), report);
     member.server_cert_sans = report.parse_all(&at.key("serverCertSANs"), server_sans);
@@ -103,7 +127,8 @@ pub(super) fn member(
 
 fn component(
     args: Vec<ArgSection>,
-    (volumes, files): (Vec<VolumeSection>, &BTreeMap<String, String>),
+    volumes: Vec<VolumeSection>,
+    files: &BTreeMap<String, String>,
     program: Program,
     at: &Path,
     version: Option<KubernetesVersion>,
@@ -129,7 +154,8 @@ fn component(
         &component.extra_args,
         program,
         &args_at,
-        (inside, hint),
+        inside,
+        hint,
         report,
     );
     component

@@ -60,7 +60,8 @@ pub(super) fn judge(
 
 /// What is wrong with a field that no release of a component knows: it is read over.
 pub(super) fn unknown(
-    (known, owned): (Fields, &[(&[&str], &str)]),
+    known: Fields,
+    owned: &[(&[&str], &str)],
     program: &str,
     field: &str,
 ) -> Option<Fault> {

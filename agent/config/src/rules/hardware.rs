@@ -102,7 +102,8 @@ pub(super) fn watchdog(
 /// Judges `iscsi`. Gives the name that the machine has to storage, where it is to have one.
 pub(super) fn iscsi(
     section: IscsiSection,
-    (cluster, hostname): (&str, &str),
+    cluster: &str,
+    hostname: &str,
     at: &Path,
     report: &mut Report<'_>,
 ) -> Option<String> {

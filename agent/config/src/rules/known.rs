@@ -76,7 +76,8 @@ fn covers(version: KubernetesVersion) -> bool {
 /// Whether the program of this version starts with the argument. Of etcd nothing is known here.
 pub(super) fn arg(
     program: Program,
-    (name, value): (&str, &str),
+    name: &str,
+    value: &str,
     version: KubernetesVersion,
 ) -> Result<(), Wrong> {
     if program == Program::Etcd || !covers(version) {
@@ -86,7 +87,8 @@ pub(super) fn arg(
     fits(
         &format!("{program} {version}"),
         &program.to_string(),
-        (name, value),
+        name,
+        value,
         here,
     )?;
     match name {
@@ -101,14 +103,15 @@ pub(super) fn etcd_arg(Arg { name, value }: &Arg) -> Result<(), Wrong> {
     if ETCD_GATES.iter().any(|(flag, _)| *flag == name) {
         kind("bool", value)
     } else {
-        fits("etcd 3.7", "etcd", (name, value), |_| true)
+        fits("etcd 3.7", "etcd", name, value, |_| true)
     }
 }
 
 fn fits(
     whose: &str,
     program: &str,
-    (name, value): (&str, &str),
+    name: &str,
+    value: &str,
     here: impl Fn(&[u16]) -> bool,
 ) -> Result<(), Wrong> {
     let all = KNOWN_FLAGS.get(program).into_iter().flatten();

@@ -17,7 +17,8 @@ use crate::types::{Kubelet, KubernetesVersion, Role, Taint};
 pub(super) fn judge(
     section: KubeletSection,
     at: &Path,
-    (role, version): (Role, Option<KubernetesVersion>),
+    role: Role,
+    version: Option<KubernetesVersion>,
     report: &mut Report<'_>,
 ) -> Kubelet {
     extra_config(
@@ -63,8 +64,14 @@ pub(super) fn judge(
         report,
     );
     let kept = |path: &std::path::Path| path.starts_with("/var");
-    let there = (kept, "only what is below /var lasts on a machine");
-    args::files(&extra_args, Program::Kubelet, &args_at, there, report);
+    args::files(
+        &extra_args,
+        Program::Kubelet,
+        &args_at,
+        kept,
+        "only what is below /var lasts on a machine",
+        report,
+    );
     Kubelet {
         extra_args,
         extra_config: section.extra_config,
@@ -159,8 +166,14 @@ fn extra_config(
             report.later(&at.key(field), fault);
         }
     }
-    let sections = (kubelet_fields::SECTIONS, "kubelet");
-    sections::judge(sections, (config, at), |_| false, report);
+    sections::judge(
+        kubelet_fields::SECTIONS,
+        "kubelet",
+        config,
+        at,
+        |_| false,
+        report,
+    );
     let Some(version) = version else { return };
     known::switches(config, at, version, report);
     let new = |table: &'static [(u16, &[&str])]| {

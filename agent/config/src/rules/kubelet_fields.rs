@@ -72,7 +72,7 @@ pub(super) const SECTIONS: Sections = &[
 
 /// What is wrong with a field that the kubelet does not know.
 pub fn unknown(field: &str) -> Option<Fault> {
-    fields::unknown((FIELDS, OWNED_FIELDS), "kubelet", field)
+    fields::unknown(FIELDS, OWNED_FIELDS, "kubelet", field)
 }
 
 #[cfg(test)]

@@ -138,14 +138,19 @@ pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Opt
     let (kernel_modules, module_parameters) =
         host::modules(machine.kernel_modules, &at.key("kernelModules"), report);
     hardware::udev_rules(&machine.udev_rules, &at.key("udevRules"), report);
-    let names = (cluster.id.as_str(), machine.hostname.as_str());
     hardware::kernel_arguments(
         &machine.kernel_arguments,
         &at.key("kernelArguments"),
         report,
     );
     let watchdog = hardware::watchdog(machine.watchdog, &at.key("watchdog"), report);
-    let iscsi_initiator = hardware::iscsi(machine.iscsi, names, &at.key("iscsi"), report);
+    let iscsi_initiator = hardware::iscsi(
+        machine.iscsi,
+        &cluster.id,
+        &machine.hostname,
+        &at.key("iscsi"),
+        report,
+    );
     let cert_sans = report.parse_all(&at.key("certSANs"), &machine.cert_sans);
 
     let version_at = Path::root().key("cluster").key("kubernetesVersion");
@@ -154,14 +159,15 @@ pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Opt
     let kubelet = kubelet::judge(
         machine.kubelet,
         &at.key("kubelet"),
-        (machine.role, version),
+        machine.role,
+        version,
         report,
     );
     let hardware = Hardware {
         kernel_arguments: machine.kernel_arguments,
         udev_rules: machine.udev_rules,
         watchdog,
-        swap: swap::judge(machine.swap, &at, (&kubelet, version), report),
+        swap: swap::judge(machine.swap, &at, &kubelet, version, report),
         iscsi_initiator,
     };
     let mut cluster = cluster::judge(cluster, version, report);

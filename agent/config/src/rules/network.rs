@@ -123,7 +123,7 @@ fn interface(section: InterfaceSection, at: &Path, report: &mut Report<'_>) -> O
         .enumerate()
         .filter_map(|(index, route)| {
             let at = at.key("routes").index(index);
-            judge_route(route, section.dhcp, (&addresses, &near), &at, report)
+            judge_route(route, section.dhcp, &addresses, &near, &at, report)
         });
     let routes = routes.collect();
     let rules = section.routing_rules.iter().enumerate();
@@ -199,7 +199,8 @@ fn line(host: &HostSection, at: &Path, report: &mut Report<'_>) -> Option<(IpAdd
 fn judge_route(
     section: &RouteSection,
     dhcp: bool,
-    (addresses, near): (&[IpNet], &[IpNet]),
+    addresses: &[IpNet],
+    near: &[IpNet],
     at: &Path,
     report: &mut Report<'_>,
 ) -> Option<Route> {

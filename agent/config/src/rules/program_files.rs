@@ -96,13 +96,11 @@ const AUDIT_LOG: [(&str, &str); 4] = [
     ("audit-log-maxsize", "100"),
 ];
 
-/// Files by name, and those that have fields of their own.
-type Texts<'t> = (BTreeMap<String, String>, Vec<(&'t Typed, Option<String>)>);
-
 /// Puts files into a component that is judged otherwise.
 pub(super) fn judge(
     component: &mut Component,
-    (files, typed): Texts<'_>,
+    files: BTreeMap<String, String>,
+    typed: Vec<(&Typed, Option<String>)>,
     at: &Path,
     version: Option<KubernetesVersion>,
     report: &mut Report<'_>,

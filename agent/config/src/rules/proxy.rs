@@ -88,7 +88,7 @@ const NFTABLES: u16 = 31;
 
 /// What is wrong with a field that kube-proxy does not know.
 pub fn unknown(field: &str) -> Option<Fault> {
-    fields::unknown((FIELDS, OWNED), "kube-proxy", field)
+    fields::unknown(FIELDS, OWNED, "kube-proxy", field)
 }
 
 pub(super) fn judge(
@@ -143,7 +143,7 @@ fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut Report<'_>)
         let mut all = FIELDS.iter().flat_map(|(_, fields)| *fields);
         all.any(|known| *known != name && known.eq_ignore_ascii_case(name))
     };
-    sections::judge((SECTIONS, "kube-proxy"), (config, at), told, report);
+    sections::judge(SECTIONS, "kube-proxy", config, at, told, report);
     proxy_values::judge(config, at, report);
 }
 

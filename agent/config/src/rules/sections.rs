@@ -13,8 +13,10 @@ pub(super) type Sections = &'static [(&'static [&'static str], &'static [&'stati
 
 /// Reports each field that is in none of them, unless it is told of already.
 pub(super) fn judge(
-    (sections, program): (Sections, &str),
-    (config, at): (&Map<String, Value>, &Path),
+    sections: Sections,
+    program: &str,
+    config: &Map<String, Value>,
+    at: &Path,
     told: impl Fn(&str) -> bool,
     report: &mut Report<'_>,
 ) {

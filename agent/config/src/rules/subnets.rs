@@ -13,7 +13,8 @@ use crate::types::{Arg, KubernetesVersion, check_subdomain};
 /// them; others would give them services' addresses too, where these lie inside.
 pub(super) fn judge(
     section: &NetworkingSection,
-    (manager_args, built_in): (&[Arg], bool),
+    manager_args: &[Arg],
+    built_in: bool,
     at: &Path,
     version: Option<KubernetesVersion>,
     report: &mut Report<'_>,

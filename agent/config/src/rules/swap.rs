@@ -18,7 +18,8 @@ const BYTES: (u64, u64) = (64 << 20, 1 << 40);
 pub(super) fn judge(
     section: Option<SwapSection>,
     machine: &Path,
-    (kubelet, version): (&Kubelet, Option<KubernetesVersion>),
+    kubelet: &Kubelet,
+    version: Option<KubernetesVersion>,
     report: &mut Report<'_>,
 ) -> Option<u64> {
     let (section, at) = (section?, machine.key("swap"));

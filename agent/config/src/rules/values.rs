@@ -79,7 +79,8 @@ pub fn without_spaces(name: &str, value: &str) -> Option<String> {
 /// Whether a program starts with what an argument says.
 pub(super) fn judge(
     program: Program,
-    (name, value): (&str, &str),
+    name: &str,
+    value: &str,
     version: KubernetesVersion,
 ) -> Result<(), Fault> {
     if let Some(bare) = without_spaces(name, value) {
@@ -154,7 +155,7 @@ mod tests {
     #[test]
     fn values_that_end_a_program_are_told_beforehand() {
         let said = |program, name, value, version: &str| {
-            let judged = judge(program, (name, value), version.parse().unwrap());
+            let judged = judge(program, name, value, version.parse().unwrap());
             let told =
                 |fault: Fault| format!("{} ({})", fault.message, fault.hint.unwrap_or_default());
             judged.map_or_else(told, |()| String::new())

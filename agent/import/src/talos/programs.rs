@@ -97,7 +97,7 @@ pub(super) fn etcd(section: &mut Section, account: &mut Account) {
     program(section.take("image"), account);
     keys(section.take("ca"), account);
     let to = at(&["cluster", "etcd"]);
-    args::component(section, (Program::Etcd, &[]), &to, account);
+    args::component(section, Program::Etcd, &[], &to, account);
     for name in ["subnet", "advertisedSubnets", "listenSubnets"] {
         let instead = "machine.nodeAddress.subnets";
         account.leave_unless(
@@ -133,7 +133,7 @@ pub(super) fn core_dns(section: &mut Section, account: &mut Account) {
 /// What the control plane's programs have alike.
 fn common(section: &mut Section, program: Program, to: &Path, account: &mut Account) {
     version(section.take("image"), account);
-    args::component(section, (program, &[]), to, account);
+    args::component(section, program, &[], to, account);
     account.leave_unless(
         section.take("env"),
         &[],

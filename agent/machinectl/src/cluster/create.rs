@@ -127,7 +127,7 @@ async fn new(folder: &Path, args: &CreateArgs, progress: &mut Progress) -> Resul
         }),
         ..state
     };
-    papers::write(state, (args, &version), speed, folder)
+    papers::write(state, args, &version, speed, folder)
 }
 
 fn described(speed: Speed) -> String {

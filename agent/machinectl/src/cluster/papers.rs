@@ -42,7 +42,8 @@ pub(super) fn lock(name: &str) -> Result<File, Failure> {
 /// Secrets, documents and the context. The folder is described before anything else is in it, so that `destroy` knows it.
 pub(super) fn write(
     state: State,
-    (args, version): (&CreateArgs, &str),
+    args: &CreateArgs,
+    version: &str,
     speed: Speed,
     folder: &Path,
 ) -> Result<Papers, Failure> {

@@ -61,7 +61,7 @@ pub(super) async fn run(common: &Common, args: &StartArgs) -> Result<(), Failure
         let console = place.console();
         crate::tell!("{}: started; console: {}", machine.name, console.display());
         if args.wipe {
-            enrolled_again(common, &folder, &state, (machine, boots.speed)).await?;
+            enrolled_again(common, &folder, &state, machine, boots.speed).await?;
         }
     }
     Ok(())
@@ -72,7 +72,8 @@ async fn enrolled_again(
     common: &Common,
     folder: &Path,
     state: &State,
-    (machine, speed): (&Machine, Speed),
+    machine: &Machine,
+    speed: Speed,
 ) -> Result<(), Failure> {
     let path = folder.join(format!("{}.yaml", machine.name));
     let document = Secret::new(files::read_text(&path)?);

@@ -177,8 +177,8 @@ fn of_machine(outcome: &Outcome<Heard>, said: &str) -> Vec<Finding> {
         }
     };
     let mut findings = of_conditions(node, &heard.status);
-    findings.extend(of_stages((node, said), &heard.status));
-    findings.extend(of_services((node, said), &heard.services));
+    findings.extend(of_stages(node, said, &heard.status));
+    findings.extend(of_services(node, said, &heard.services));
     // The stage that waits for it says why.
     let told = |stage: &Stage| stage.name == READY && stage.verdict == "blocked";
     let told = heard.status.stages.iter().any(told);
@@ -205,7 +205,7 @@ fn of_conditions(node: &str, status: &StatusResponse) -> Vec<Finding> {
     conditions.collect()
 }
 
-fn of_stages((node, said): (&str, &str), status: &StatusResponse) -> Vec<Finding> {
+fn of_stages(node: &str, said: &str, status: &StatusResponse) -> Vec<Finding> {
     // Held stages wait for one that is listed itself.
     let open = status
         .stages
@@ -228,7 +228,7 @@ fn of_stages((node, said): (&str, &str), status: &StatusResponse) -> Vec<Finding
     findings.collect()
 }
 
-fn of_services((node, said): (&str, &str), services: &[Service]) -> Vec<Finding> {
+fn of_services(node: &str, said: &str, services: &[Service]) -> Vec<Finding> {
     let failed = services
         .iter()
         .filter(|service| service.active_state == "failed");

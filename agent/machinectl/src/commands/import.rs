@@ -57,7 +57,8 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
         };
         let imported = imported(
             &sources,
-            (args, tool),
+            args,
+            tool,
             &documents::read_secrets(path)?,
             &Folder::default(),
         )?;
@@ -74,7 +75,7 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
         }
     };
     let others = Folder::read(&folder, args.hostname.as_deref());
-    let first = read(&sources, (args, tool), nobodys(), &others)?;
+    let first = read(&sources, args, tool, nobodys(), &others)?;
     let config = config(&first)?;
     let (hostname, role) = (config.hostname().as_str(), config.role());
     if hostname == "secrets" {
@@ -87,12 +88,12 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
             .next("choose another folder with -o, or say --force to replace it"));
     }
     if let Some(wanted) = wanted(args, &first.membership, &others) {
-        let next = whole_command((args, tool), &[], &wanted);
+        let next = whole_command(args, tool, &[], &wanted);
         return Err(Failure::usage(wanted.why).next(next));
     }
     let kept = folder.join("secrets.yaml");
     let (text, mut secrets) = cluster_secrets(args.place.secrets.as_deref(), &kept)?;
-    let imported = imported(&sources, (args, tool), &secrets, &others)?;
+    let imported = imported(&sources, args, tool, &secrets, &others)?;
     let added = imported.credentials.add_to(&mut secrets);
     let text = text.map(|_| make::write_secrets(&secrets));
     let config_text = imported.config.clone();
@@ -108,7 +109,7 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
             "--kubernetes-version {}",
             KubernetesVersion::NEWEST
         )];
-        let again = whole_command((args, tool), &today, &next::Wanted::default());
+        let again = whole_command(args, tool, &today, &next::Wanted::default());
         let force = if args.place.force { "" } else { " --force" };
         crate::tell!("note: for a version that images hold: {again}{force}");
     }
@@ -121,7 +122,7 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
         );
     }
     if text.is_some() || args.place.secrets.is_some() {
-        decided((args, tool), &config);
+        decided(args, tool, &config);
     }
     checks::of_one_cluster(&folder, std::slice::from_ref(&documents), args.place.force)?;
     files::folder(&folder, Access::Owner)?;
@@ -168,7 +169,7 @@ fn named_after(tried: Result<Imported, Refused>) -> PathBuf {
 }
 
 /// What kubeadm leaves to others, and machines do unless they are told.
-fn decided((args, tool): (&KubeadmArgs, &Tool), config: &MachineConfig) {
+fn decided(args: &KubeadmArgs, tool: &Tool, config: &MachineConfig) {
     if args.network_addon.is_none() && *config.network_addon() == NetworkAddon::Bridge {
         let ranges: Vec<_> = config
             .pod_subnets()
@@ -239,18 +240,20 @@ fn words(args: &KubeadmArgs, cluster_id: String, others: &Folder) -> Result<Word
 
 fn imported(
     sources: &[Source],
-    (args, tool): (&KubeadmArgs, &Tool),
+    args: &KubeadmArgs,
+    tool: &Tool,
     secrets: &ClusterSecrets,
     others: &Folder,
 ) -> Result<Imported, Failure> {
     let id = make::cluster_id(secrets);
     let id = id.map_err(|error| Failure::failed(format!("read the machine CA: {error}")))?;
-    read(sources, (args, tool), id, others)
+    read(sources, args, tool, id, others)
 }
 
 fn read(
     sources: &[Source],
-    (args, tool): (&KubeadmArgs, &Tool),
+    args: &KubeadmArgs,
+    tool: &Tool,
     cluster_id: String,
     others: &Folder,
 ) -> Result<Imported, Failure> {
@@ -271,7 +274,7 @@ fn read(
         let wanted = wanted.unwrap_or_default();
         let failure = Failure::refused(text);
         match asked(&refused, args, others) {
-            Some(asked) => failure.next(whole_command((args, tool), &asked, &wanted)),
+            Some(asked) => failure.next(whole_command(args, tool, &asked, &wanted)),
             None => failure,
         }
     })

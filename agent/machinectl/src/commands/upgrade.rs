@@ -145,7 +145,7 @@ pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failur
     if let Some(digest) = &args.digest {
         again.push_str(&command!(" --digest {}", digest));
     }
-    conclude(session, done.await, "upgraded", (again, args.power))
+    conclude(session, done.await, "upgraded", again, args.power)
 }
 
 fn is_older(version: &str, than: &str) -> bool {
@@ -339,7 +339,8 @@ fn conclude(
     session: &Session,
     done: fleet::OneByOne<Switched>,
     verb: &str,
-    (again, power): (String, PowerArgs),
+    again: String,
+    power: PowerArgs,
 ) -> Result<(), Failure> {
     let row = |outcome: &Outcome<Switched>| {
         let (result, detail) = match &outcome.result {

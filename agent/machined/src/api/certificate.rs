@@ -28,7 +28,8 @@ pub(super) fn sign(
     peer: &Peer,
     request: &v1::SignCertificateRequest,
     now: SystemTime,
-    (bootstrapping, claimed): (bool, &BTreeSet<IpAddr>),
+    bootstrapping: bool,
+    claimed: &BTreeSet<IpAddr>,
 ) -> Result<String, Status> {
     let purpose = request.purpose();
     if purpose == v1::CertificatePurpose::Unspecified {

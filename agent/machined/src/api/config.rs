@@ -104,7 +104,7 @@ fn accept(
         let mut runs = new.bundle.clone();
         runs.config = ledger.as_run(runs.config);
         same_etcd(&current.bundle, &runs, tried)?;
-        same_kubernetes(ledger, &current.bundle.config, (&runs.config, &new.text))?;
+        same_kubernetes(ledger, &current.bundle.config, &runs.config, &new.text)?;
     }
     let diff = diff(current.as_deref(), &new);
     let changed = current.as_ref().is_none_or(|c| c.text.expose() != new.text);
@@ -295,7 +295,8 @@ pub(super) fn rollback(
         same_kubernetes(
             ledger,
             &current.bundle.config,
-            (&old.bundle.config, old.text.expose()),
+            &old.bundle.config,
+            old.text.expose(),
         )?;
     }
     let expected = (request.expected_generation > 0).then_some(request.expected_generation);

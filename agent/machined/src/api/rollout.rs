@@ -111,12 +111,13 @@ impl RolloutService for Rollouts {
                     ..Default::default()
                 })))
             };
-            let started = Box::pin(parts.rollouts.start(
-                (order, manifest.as_ref(), &head),
-                blobs,
-                step,
-            ))
-            .await;
+            let started =
+                Box::pin(
+                    parts
+                        .rollouts
+                        .start(order, manifest.as_ref(), &head, blobs, step),
+                )
+                .await;
             let record = match &started {
                 Ok(Started::Refused(whys)) => record.refused(&Status::failed_precondition(
                     whys.first().cloned().unwrap_or_default(),

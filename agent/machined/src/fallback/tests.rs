@@ -70,7 +70,7 @@ fn runs(fallback: &mut Fallback, entry: &Entry) {
     for seconds in [0, CALM.as_secs()] {
         let (observed, stages) = well(0);
         let now = begun + Duration::from_secs(seconds);
-        assert!(!fallback.note(entry, &[], (&observed, &stages), now));
+        assert!(!fallback.note(entry, &[], &observed, &stages, now));
     }
 }
 
@@ -83,8 +83,7 @@ fn ends(fallback: &mut Fallback, entry: &Entry) -> bool {
         log: vec!["must not be negative".to_owned()],
     };
     let (observed, stages) = well(3);
-    let seen = (&observed, &stages[..]);
-    fallback.note(entry, &[looping], seen, Instant::now())
+    fallback.note(entry, &[looping], &observed, &stages[..], Instant::now())
 }
 
 #[test]
@@ -109,10 +108,15 @@ fn kubelet_has_refused_nothing_where_containerd_is_away() {
     };
     let containerd = "containerd.service".to_owned();
     observed.host.units.insert(containerd, Probe::Seen(away));
-    let seen = (&observed, &stages[..]);
-    assert!(!fallback.note(&entry, &[looping("kubelet")], seen, Instant::now()));
+    assert!(!fallback.note(
+        &entry,
+        &[looping("kubelet")],
+        &observed,
+        &stages,
+        Instant::now()
+    ));
     let both = [looping("kubelet"), looping("containerd")];
-    assert!(fallback.note(&entry, &both, seen, Instant::now()));
+    assert!(fallback.note(&entry, &both, &observed, &stages, Instant::now()));
     assert_eq!(fallback.refusing(2), [(Program::Containerd, None)]);
     let config = fallback.config(&entry);
     assert!(config.containerd().extra_config.is_empty());
@@ -257,9 +261,9 @@ fn an_api_server_without_etcd_has_refused_nothing() {
     }];
     let mut observed = Observed::default();
     let now = Instant::now();
-    assert!(!fallback.note(&entry, &looping, (&observed, &[]), now));
+    assert!(!fallback.note(&entry, &looping, &observed, &[], now));
     observed.etcd.health = Probe::Seen(());
-    assert!(fallback.note(&entry, &looping, (&observed, &[]), now));
+    assert!(fallback.note(&entry, &looping, &observed, &[], now));
 }
 
 #[test]
@@ -272,7 +276,7 @@ fn a_restart_begins_the_wait_anew() {
     for (seconds, restarts, left) in [(0, 0, 180), (100, 0, 80), (110, 1, 180), (200, 1, 90)] {
         let now = begun + Duration::from_secs(seconds);
         let (observed, stages) = well(restarts);
-        fallback.note(&entry, &[], (&observed, &stages), now);
+        fallback.note(&entry, &[], &observed, &stages, now);
         assert_eq!(fallback.pause(now), Some(Duration::from_secs(left)));
     }
 }

@@ -28,14 +28,10 @@ const LOOK: Duration = Duration::from_secs(10);
 const LATE: Duration = Duration::from_secs(45);
 
 /// Runs until the machine goes down, or only a person can help.
-pub async fn run(
-    installer: Arc<Installer>,
-    (operators, anchored): (Medium, bool),
-    board: Arc<Board>,
-) {
+pub async fn run(installer: Arc<Installer>, operators: Medium, anchored: bool, board: Arc<Board>) {
     let mut seen = None;
     loop {
-        let pause = match once(&installer, (&operators, anchored), &mut seen).await {
+        let pause = match once(&installer, &operators, anchored, &mut seen).await {
             Ok(Next::Look) => LOOK,
             Ok(Next::Nothing) => return,
             Err(error) => {
@@ -57,7 +53,8 @@ enum Next {
 /// `seen` are the disks of the look before: which of them is meant is decided when no more come.
 async fn once(
     installer: &Arc<Installer>,
-    (operators, anchored): (&Medium, bool),
+    operators: &Medium,
+    anchored: bool,
     seen: &mut Option<Vec<Disk>>,
 ) -> anyhow::Result<Next> {
     let mut progress = installer.progress();

@@ -207,7 +207,9 @@ impl NodeControl {
     pub(super) async fn take_out(&self, member: (MemberId, &str)) -> Result<(), String> {
         let end = Instant::now() + NEW_LEADER_TIMEOUT;
         loop {
-            let removed = EtcdClient::default().remove(&self.voters()?, member).await;
+            let removed = EtcdClient::default()
+                .remove(&self.voters()?, member.0, member.1)
+                .await;
             match removed {
                 Err(_) if Instant::now() < end => tokio::time::sleep(STABILITY_RETRY).await,
                 removed => return removed.map_err(|e| machine_node::error::chain(&e)),

@@ -30,7 +30,7 @@ impl Members for NodeControl {
     fn forfeit(&self) -> BoxFuture<'_, Result<Option<String>, String>> {
         async {
             match self.own_member() {
-                Some((own, own_url)) => EtcdClient::default().forfeit((own, &own_url), true).await,
+                Some((own, own_url)) => EtcdClient::default().forfeit(own, &own_url, true).await,
                 None => Ok(None),
             }
         }
@@ -41,7 +41,7 @@ impl Members for NodeControl {
         async move {
             let ip = cluster::address(&member).ok_or("its address is not known")?;
             let url = member.peer_urls.first().map_or("", String::as_str);
-            EtcdClient::default().forfeit((ip, url), false).await
+            EtcdClient::default().forfeit(ip, url, false).await
         }
         .boxed()
     }
@@ -53,7 +53,7 @@ impl Members for NodeControl {
     fn disarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
             let at = self.voters()?;
-            EtcdClient::default().disarm(&at, (id, &alarm)).await
+            EtcdClient::default().disarm(&at, id, &alarm).await
         }
         .boxed()
     }

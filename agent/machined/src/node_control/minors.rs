@@ -12,7 +12,7 @@ impl Raises for NodeControl {
         async move {
             let (entry, last) = (self.ledger.current()?, self.board.intermediates()?);
             self.node
-                .answers(&entry, part, (&last.desired, &last.observed))
+                .answers(&entry, part, &last.desired, &last.observed)
                 .await
         }
         .boxed()

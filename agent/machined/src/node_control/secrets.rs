@@ -23,7 +23,7 @@ impl NodeControl {
             None if files::has_etcd_member() == Probe::Absent => return Ok(Vec::new()),
             None => (EtcdClient::default(), self.voters()?),
         };
-        etcd.secrets_unread_by(keys, (&at, &secrets_below(config)))
+        etcd.secrets_unread_by(keys, &at, &secrets_below(config))
             .await
     }
 }

@@ -40,7 +40,7 @@ async fn said_slowly() -> Readiness {
     let mut pace = Pace(Duration::from_millis(5));
     let (wish, mut client) = (wish(), Some(api.client()));
     let doubt = pace.doubt(&wish);
-    let asked = ready(&wish, &mut client, (&mut pace, doubt));
+    let asked = ready(&wish, &mut client, &mut pace, doubt);
     let said = timeout(Duration::from_secs(60), asked).await.unwrap();
     assert_eq!(api.asked(), ["GET /readyz", "GET /version"]);
     said
@@ -58,7 +58,7 @@ async fn one_that_is_slow_to_be_ready_is_told_from_one_that_hangs() {
     let (mut kept, mut pace) = (Some(client), Pace(Duration::from_millis(5)));
     let wish = wish();
     let doubt = pace.doubt(&wish);
-    let asked = ready(&wish, &mut kept, (&mut pace, doubt));
+    let asked = ready(&wish, &mut kept, &mut pace, doubt);
     let said = timeout(Duration::from_secs(60), asked).await;
     assert_eq!(said.unwrap(), Readiness::Nothing);
     assert!(kept.is_none());
@@ -76,7 +76,7 @@ async fn who_is_not_there_says_nothing_of_its_pace() {
     let before = pace.0;
     for _ in 0..10 {
         let mut kept = Some(api.client_at(port));
-        let said = ready(&wish, &mut kept, (&mut pace, wish.patience)).await;
+        let said = ready(&wish, &mut kept, &mut pace, wish.patience).await;
         assert_eq!(said, Readiness::Nothing);
     }
     assert_eq!(pace.0, before);

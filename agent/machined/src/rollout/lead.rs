@@ -58,8 +58,10 @@ impl Term {
     pub async fn look(
         &mut self,
         rollouts: &Rollouts,
-        (client, machines): (&KubeClient, &Machines),
-        (before, revision): (&Rollout, &str),
+        client: &KubeClient,
+        machines: &Machines,
+        before: &Rollout,
+        revision: &str,
         unfetched: Option<&str>,
     ) -> Result<(), RecordError> {
         let ended: Vec<_> = self
@@ -193,9 +195,7 @@ async fn prepare(
     let answer = match what {
         (Some(raise), _) => machines.prepare_raise(&machine, raise, generation).await,
         (None, Some((kept, release))) => {
-            machines
-                .prepare(&machine, (&kept, release), generation)
-                .await
+            machines.prepare(&machine, &kept, release, generation).await
         }
         (None, None) => Answer::NotNow("the release is not here".to_owned()),
     };

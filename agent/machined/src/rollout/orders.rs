@@ -108,7 +108,9 @@ impl Rollouts {
     /// release has come.
     pub async fn start(
         &self,
-        (order, manifest, head): (Order, Option<&Manifest>, &UpgradeWish),
+        order: Order,
+        manifest: Option<&Manifest>,
+        head: &UpgradeWish,
         blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
         tell: impl Fn(&str, u32),
     ) -> Result<Started, Status> {
@@ -124,13 +126,8 @@ impl Rollouts {
             Some(open) => (Some(Started::Open(open)), Vec::new()),
             None => {
                 tell("asking the machines", 0);
-                let (rollout, refused) = Box::pin(judged(
-                    (&entry, &client),
-                    order,
-                    manifest.map(|_| head),
-                    last,
-                ))
-                .await?;
+                let (rollout, refused) =
+                    Box::pin(judged(&entry, &client, order, manifest.map(|_| head), last)).await?;
                 (rollout.map(Started::New), refused)
             }
         };
@@ -240,7 +237,8 @@ async fn extended_gate_problems(
 
 /// The record that an order would be, and all that speaks against it.
 async fn judged(
-    (entry, client): (&Arc<Entry>, &KubeClient),
+    entry: &Arc<Entry>,
+    client: &KubeClient,
     order: Order,
     head: Option<&UpgradeWish>,
     before: Option<&Rollout>,
@@ -275,7 +273,8 @@ async fn judged(
             order,
             entry.bundle.config.hostname().as_str(),
             before,
-            (&listing, &asked),
+            &listing,
+            &asked,
         ) {
             Ok(rollout) => (Some(rollout), refused),
             Err(more) => (None, [more, refused].concat()),

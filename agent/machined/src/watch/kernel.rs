@@ -29,7 +29,8 @@ pub struct UnitLog {
 /// systemd in silence, so whether it is there is asked by its path below `/proc/sys`.
 pub fn refused(
     config: &MachineConfig,
-    (sysctl, modules): (&UnitLog, &UnitLog),
+    sysctl: &UnitLog,
+    modules: &UnitLog,
     exists: impl Fn(&str) -> bool,
 ) -> Vec<KernelRefusal> {
     let mut found = Vec::new();
@@ -117,7 +118,7 @@ cluster:
     fn found(sysctl: &UnitLog, modules: &UnitLog) -> Vec<(String, String)> {
         let config = machine_config::read(CONFIG.as_bytes()).unwrap().config;
         let exists = |path: &str| path != "vm/no_such";
-        let found = refused(&config, (sysctl, modules), exists).into_iter();
+        let found = refused(&config, sysctl, modules, exists).into_iter();
         found.map(|refused| (refused.name, refused.why)).collect()
     }
 
@@ -153,9 +154,9 @@ cluster:
         let config = CONFIG.replace(", vm.no_such: \"1\"", "");
         let config = machine_config::read(config.as_bytes()).unwrap().config;
         let quiet = UnitLog::default();
-        assert_eq!(refused(&config, (&quiet, &quiet), |_| true), []);
+        assert_eq!(refused(&config, &quiet, &quiet, |_| true), []);
         let modules = said(true, &["Failed to insert module 'overlay': No such device"]);
-        let found = refused(&config, (&quiet, &modules), |_| true);
+        let found = refused(&config, &quiet, &modules, |_| true);
         assert_eq!(found[0].name, MODULES);
         assert!(found[0].why.contains("'overlay'"));
     }

@@ -187,8 +187,9 @@ async fn this_machines_node() {
                 }
                 Action::UntaintNode { name, key } => kube.untaint(access, name, key).await.unwrap(),
                 Action::AssignPodCidrs { name, cidrs } => {
-                    let given = (name.as_str(), cidrs.as_slice());
-                    kube.assign_pod_cidrs(access, given, NODE).await.unwrap();
+                    kube.assign_pod_cidrs(access, name.as_str(), cidrs.as_slice(), NODE)
+                        .await
+                        .unwrap();
                 }
                 _ => drain::uncordon(kube.client(access), NODE).await.unwrap(),
             }

@@ -108,7 +108,7 @@ impl Backup {
             }
         }
         let name = name(taken, &job.machine);
-        let copied = self.copy(job, &name, (taken, first)).await;
+        let copied = self.copy(job, &name, taken, first).await;
         self.folder.forget(&name);
         let last = matches!(copied, Ok(Some(()))).then(|| LastBackup {
             name: name.clone(),
@@ -126,7 +126,8 @@ impl Backup {
         &self,
         job: &Job,
         name: &str,
-        (taken, first): (i64, bool),
+        taken: i64,
+        first: bool,
     ) -> Result<Option<()>, Failure> {
         let part = self.folder.part(name);
         let received = receive::receive(self, job, &part).await?;

@@ -86,7 +86,8 @@ impl Voter {
     fn of(
         ip: IpAddr,
         list: &MemberListResponse,
-        (maintenance_lock, backup): (Probe<LockSeen>, Probe<RecordSeen>),
+        maintenance_lock: Probe<LockSeen>,
+        backup: Probe<RecordSeen>,
         client: Box<Client>,
     ) -> Self {
         let id = list.header().map_or(0, |header| header.member_id());
@@ -162,7 +163,8 @@ impl EtcdClient {
     pub async fn join(
         &self,
         at: &BTreeSet<IpAddr>,
-        (name, peer_url): (&str, &str),
+        name: &str,
+        peer_url: &str,
         ledger: &Ledger,
     ) -> Result<(), NodeError> {
         let fail = |why| failed("add", format!("etcd member {name}"), why);
@@ -215,7 +217,8 @@ impl EtcdClient {
     pub async fn promote(
         &self,
         at: &BTreeSet<IpAddr>,
-        (id, name): (MemberId, &str),
+        id: MemberId,
+        name: &str,
     ) -> Result<(), NodeError> {
         let fail = |why| failed("promote", format!("etcd member {name} ({id})"), why);
         let Voter {
@@ -242,7 +245,8 @@ impl EtcdClient {
     pub async fn update(
         &self,
         at: &BTreeSet<IpAddr>,
-        (id, name): (MemberId, &str),
+        id: MemberId,
+        name: &str,
         peer_url: &str,
     ) -> Result<(), NodeError> {
         let fail = |why| failed("list anew", format!("etcd member {name} ({id})"), why);
@@ -266,7 +270,8 @@ impl EtcdClient {
     pub async fn remove(
         &self,
         at: &BTreeSet<IpAddr>,
-        (id, name): (MemberId, &str),
+        id: MemberId,
+        name: &str,
     ) -> Result<(), NodeError> {
         let fail = |why| failed("remove", format!("etcd member {name} ({id})"), why);
         let Voter {
@@ -291,7 +296,8 @@ impl EtcdClient {
     pub async fn may_recover(
         &self,
         others: &BTreeSet<IpAddr>,
-        (order, ledger): (&str, &Ledger),
+        order: &str,
+        ledger: &Ledger,
     ) -> Result<(), NodeError> {
         let forced = |seen: &EtcdOrder| seen.id == order && seen.force;
         if ledger.etcd_order()?.as_ref().is_some_and(forced) {
@@ -326,8 +332,8 @@ impl EtcdClient {
                 Ok::<_, etcd_client::Error>((ours, limited(client.member_list()).await?))
             };
             let (ours, list) = answer.await.map_err(|e| at_member(*ip, e))?;
-            let kept = (held(ours.kvs()), recorded(ours.kvs()));
-            Ok::<_, Failed>(Voter::of(*ip, &list, kept, client))
+            let (lock, backup) = (held(ours.kvs()), recorded(ours.kvs()));
+            Ok::<_, Failed>(Voter::of(*ip, &list, lock, backup, client))
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
         if asked.is_empty() {

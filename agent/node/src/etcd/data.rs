@@ -107,7 +107,8 @@ impl Data {
         &self,
         order: &str,
         from: &RecoverySource,
-        (name, peer_url): (&str, &str),
+        name: &str,
+        peer_url: &str,
         ledger: &Ledger,
     ) -> Result<String, NodeError> {
         let part = self.part(order);
@@ -258,7 +259,8 @@ mod tests {
         let told = data.prepare(
             order,
             &RecoverySource::Data,
-            ("cp1", "https://a:2380"),
+            "cp1",
+            "https://a:2380",
             &ledger,
         );
         let told = told.unwrap();
@@ -291,7 +293,7 @@ mod tests {
         let of = RecoverySource::Aside {
             order: "leave-8".to_owned(),
         };
-        let told = data.prepare("recover-9", &of, ("cp1", "https://a:2380"), &ledger);
+        let told = data.prepare("recover-9", &of, "cp1", "https://a:2380", &ledger);
         let told = told.unwrap();
         assert!(told.contains("/member.before-leave-8/snap/db\n"), "{told}");
         let bump = told.lines().find_map(|line| line.strip_prefix("BUMP="));

@@ -67,7 +67,7 @@ impl LockedSecrets {
             None => (EtcdClient::default(), [own].into()),
         };
         let below = secrets_below(config);
-        let names = etcd.secrets_unread_by(&secrets.encryption, (&at, &below));
+        let names = etcd.secrets_unread_by(&secrets.encryption, &at, &below);
         // An etcd that does not answer has a condition of its own.
         if let Ok(names) = names.await {
             self.known().names = names;

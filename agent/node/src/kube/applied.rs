@@ -104,7 +104,7 @@ impl Kube {
         let before = Remembered::read(&client).await;
         let before = before.map_err(|e| fail(e.to_string()))?;
         let newer = before.is_newer_than(release);
-        let wanted = Wanted::new(client, objects, kept, (before, newer)).await;
+        let wanted = Wanted::new(client, objects, kept, before, newer).await;
         let mut wanted = wanted.map_err(|e| fail(e.to_string()))?;
         let (mut applied, mut refused) = (Vec::new(), Ok(()));
         for object in objects {

@@ -50,7 +50,8 @@ pub struct ClientIdentity {
 impl Connector {
     /// To a server that this authority vouches for, with nothing or a certificate to show.
     pub fn new(
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         authority: &str,
         identity: Option<&ClientIdentity>,
     ) -> Result<Self, String> {

@@ -124,7 +124,7 @@ pub async fn is_free(config: &MachineConfig) -> Result<(), String> {
 pub(crate) fn client(config: &MachineConfig, secrets: &ClusterSecrets) -> Option<KubeClient> {
     let at = config.control_plane_endpoint();
     let authority = &secrets.kubernetes_ca.as_ref()?.certificate;
-    let connector = Connector::new((at.host(), at.port()), authority, None);
+    let connector = Connector::new(at.host(), at.port(), authority, None);
     connector.ok().map(KubeClient::new)
 }
 

@@ -27,7 +27,7 @@ impl Kube {
             all.retain(|taint| !gone(taint));
             to.taints.iter().for_each(|taint| put(all, taint));
         };
-        self.change(access, ("mark", name), &marks, &change).await
+        self.change(access, "mark", name, &marks, &change).await
     }
 
     /// Takes a taint away, whatever its effect; others stay.
@@ -38,14 +38,15 @@ impl Kube {
         key: &str,
     ) -> Result<(), NodeError> {
         let change = |all: &mut Vec<Taint>| all.retain(|taint| taint.key != key);
-        self.change(access, ("untaint", name), &json!({}), &change)
+        self.change(access, "untaint", name, &json!({}), &change)
             .await
     }
 
     async fn change(
         &self,
         access: &ClusterAccess,
-        (operation, name): (&'static str, &str),
+        operation: &'static str,
+        name: &str,
         marks: &Value,
         taints: &(impl Fn(&mut Vec<Taint>) + Sync),
     ) -> Result<(), NodeError> {

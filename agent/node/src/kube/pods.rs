@@ -32,7 +32,7 @@ pub fn last_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
 }
 
 /// Whether the manifest that kubelet has is of this one's program, and a container of its pod was started.
-pub(crate) fn has_begun(logs: &str, (name, hostname): (&str, &str), wanted: &RenderedFile) -> bool {
+pub(crate) fn has_begun(logs: &str, name: &str, hostname: &str, wanted: &RenderedFile) -> bool {
     let written = std::fs::read_to_string(&wanted.path).unwrap_or_default();
     let uid = |line: &str| {
         Some(

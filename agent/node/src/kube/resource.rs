@@ -55,7 +55,8 @@ struct GroupVersion {
 /// The path of all objects that kubectl means by this word, in one namespace or in all; none where the cluster has no such resource.
 pub async fn collection(
     client: &KubeClient,
-    (word, group): (&str, Option<&str>),
+    word: &str,
+    group: Option<&str>,
     namespace: Option<&str>,
 ) -> Result<Option<String>, Error> {
     let groups = client.get::<GroupList>("/apis").await?.groups;

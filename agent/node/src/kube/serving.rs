@@ -142,7 +142,7 @@ impl Kube {
                     why,
                 };
                 let client = self.client(access).map_err(fail)?;
-                let done = approve(&client, (name, uid), node).await;
+                let done = approve(&client, name, uid, node).await;
                 // The watch says so too, a moment later: until then it must not look as if it were
                 // left to do.
                 if done.map_err(|e| fail(e.to_string()))? {
@@ -182,19 +182,15 @@ async fn changes(
 
 /// Whether it needs nothing more: one that somebody has decided on, or that is gone, does not; one that
 /// somebody changes at the same time is looked at again.
-async fn approve(client: &KubeClient, which: (&str, &str), node: &str) -> Result<bool, Error> {
-    match approved(client, which, node).await {
+async fn approve(client: &KubeClient, name: &str, uid: &str, node: &str) -> Result<bool, Error> {
+    match approved(client, name, uid, node).await {
         Err(Error::Refused { code: 409, .. }) => Ok(false),
         Err(Error::Refused { code: 404, .. }) => Ok(true),
         done => done,
     }
 }
 
-async fn approved(
-    client: &KubeClient,
-    (name, uid): (&str, &str),
-    node: &str,
-) -> Result<bool, Error> {
+async fn approved(client: &KubeClient, name: &str, uid: &str, node: &str) -> Result<bool, Error> {
     let path = format!("{REQUESTS}/{}", escaped(name));
     let whole = client.get::<Value>(&path).await?;
     let csr = Csr::deserialize(&whole).map_err(|e| Error::Unreadable(e.to_string()))?;

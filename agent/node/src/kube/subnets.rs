@@ -20,7 +20,8 @@ impl Kube {
     pub async fn assign_pod_cidrs(
         &self,
         access: &ClusterAccess,
-        (name, cidrs): (&str, &[IpNet]),
+        name: &str,
+        cidrs: &[IpNet],
         hostname: &str,
     ) -> Result<(), NodeError> {
         let fail = |why: String| NodeError::Kube {
@@ -32,7 +33,7 @@ impl Kube {
         let (lease, _) = CONTROLLERS[0];
         let until = Instant::now() + SURE;
         leases::take(&client, lease, hostname).await.map_err(fail)?;
-        match given(&client, (name, cidrs), until).await {
+        match given(&client, name, cidrs, until).await {
             // What became of it is known.
             Ok(refused) => {
                 let ours = |holder: &str| holder == leases::holder(hostname);
@@ -49,7 +50,8 @@ impl Kube {
 /// Why it is not given, where that is certain; an error where what became of it is not.
 async fn given(
     client: &KubeClient,
-    (name, cidrs): (&str, &[IpNet]),
+    name: &str,
+    cidrs: &[IpNet],
     until: Instant,
 ) -> Result<Option<String>, String> {
     let nodes = match timeout_at(until, client.get::<List<NodeObject>>(NODES)).await {

@@ -30,7 +30,8 @@ impl<'a> Wanted<'a> {
         client: KubeClient,
         objects: &'a [Value],
         kept: &'a BTreeMap<String, Kept>,
-        (before, newer): (Remembered, bool),
+        before: Remembered,
+        newer: bool,
     ) -> Result<Self, Error> {
         let mut wanted = Self {
             client,

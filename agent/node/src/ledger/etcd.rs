@@ -14,12 +14,13 @@ const FILE: &str = "etcd.order";
 const SNAPSHOT: &str = "etcd-snapshot-";
 
 pub(super) fn read(directory: &Path) -> Result<Option<EtcdOrder>, LedgerError> {
-    super::read_known(directory, FILE, (EtcdOrder::VERSION, |kept| kept.version))
+    super::read_known(directory, FILE, EtcdOrder::VERSION, |kept| kept.version)
 }
 
 pub(super) fn order(
     directory: &Path,
-    (verb, force): (EtcdVerb, bool),
+    verb: EtcdVerb,
+    force: bool,
     by: &str,
     now: &Now,
 ) -> Result<String, LedgerError> {
@@ -140,10 +141,10 @@ mod tests {
         };
         durable::replace(&snapshot(at, "aa"), b"old", 0o600).unwrap();
         durable::replace(&snapshot(at, "bb"), b"new", 0o600).unwrap();
-        let id = order(at, (recover("bb"), false), "alice", &now(7)).unwrap();
+        let id = order(at, recover("bb"), false, "alice", &now(7)).unwrap();
         assert_eq!(id, "recover-7");
         assert_eq!(
-            order(at, (recover("bb"), false), "bob", &now(9)).unwrap(),
+            order(at, recover("bb"), false, "bob", &now(9)).unwrap(),
             id,
             "the same again"
         );
@@ -156,7 +157,7 @@ mod tests {
         durable::replace(&snapshot(at, "cc"), b"of no order", 0o600).unwrap();
         tidy_up(at);
         assert!(!snapshot(at, "cc").exists());
-        let leave = order(at, (EtcdVerb::Leave, false), "alice", &now(3)).unwrap();
+        let leave = order(at, EtcdVerb::Leave, false, "alice", &now(3)).unwrap();
         assert_eq!(leave, "leave-8");
         forget(at).unwrap();
         let last = read(at).unwrap().unwrap();

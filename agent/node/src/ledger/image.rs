@@ -24,7 +24,7 @@ struct Stored {
 pub(super) fn read(directory: &Path) -> (Pins, Option<String>) {
     let mut wrong = None;
     for file in FILES {
-        match super::read_known(directory, file, (VERSION, |stored: &Stored| stored.version)) {
+        match super::read_known(directory, file, VERSION, |stored: &Stored| stored.version) {
             Ok(Some(stored)) => return (stored.pins, None),
             Ok(None) => {}
             Err(error) => wrong = Some(super::describe(&error)),

@@ -12,7 +12,7 @@ use crate::durable;
 const FILE: &str = "etcd.membership";
 
 pub(super) fn read(directory: &Path) -> Result<Option<Membership>, LedgerError> {
-    super::read_known(directory, FILE, (Membership::VERSION, |kept| kept.version))
+    super::read_known(directory, FILE, Membership::VERSION, |kept| kept.version)
 }
 
 pub(super) fn keep(directory: &Path, membership: &Membership) -> Result<(), LedgerError> {

@@ -40,7 +40,13 @@ impl Ledger {
     /// same id.
     pub fn order_etcd(&self, order: (EtcdVerb, bool), by: &str) -> Result<String, LedgerError> {
         let _one_writer = self.lock();
-        self.watched(etcd::order(&self.directory, order, by, &(self.clock)()))
+        self.watched(etcd::order(
+            &self.directory,
+            order.0,
+            order.1,
+            by,
+            &(self.clock)(),
+        ))
     }
 
     /// The last order about etcd, carried out or not.

@@ -109,9 +109,10 @@ impl Node {
             }
             Action::AssignPodCidrs { name, cidrs } => {
                 let by = entry.bundle.config.hostname().as_str();
-                let given = (name.as_str(), cidrs.as_slice());
                 let access = self.access(entry);
-                self.kube.assign_pod_cidrs(&access, given, by).await
+                self.kube
+                    .assign_pod_cidrs(&access, name.as_str(), cidrs.as_slice(), by)
+                    .await
             }
             Action::ApproveServing { .. } | Action::TellServing { .. } => {
                 self.execute_serving(entry, action).await
@@ -137,7 +138,7 @@ impl Node {
                 drain::uncordon(kube.client(&at), name).await
             }
             Action::BackUpEtcd { id, take, over } => {
-                self.begin_backup(entry, *id, (*take, *over)).await
+                self.begin_backup(entry, *id, *take, *over).await
             }
             Action::JoinEtcd { .. }
             | Action::PromoteMember { .. }

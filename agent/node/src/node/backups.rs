@@ -63,7 +63,7 @@ impl Node {
             FreshCopy::OnItsWay => Ok(false),
             FreshCopy::Failed(why) => Err(why),
             FreshCopy::Missing => self
-                .begin_backup(entry, member, (true, None))
+                .begin_backup(entry, member, true, None)
                 .await
                 .map(|()| false)
                 .map_err(|e| e.to_string()),
@@ -75,14 +75,21 @@ impl Node {
         &self,
         entry: &Entry,
         member: MemberId,
-        (take, over): (bool, Option<i64>),
+        take: bool,
+        over: Option<i64>,
     ) -> Result<(), NodeError> {
         let config = &entry.bundle.config;
         let secrets = entry.bundle.secrets.as_ref();
         let host = self.facts(entry);
         let by = |url: &str| machine_plan::render::proxy_for(config, &host, secrets, url);
-        let own = (member, facts::look(config).node_ip);
-        let job = Job::new(config, secrets, own, over, by);
+        let job = Job::new(
+            config,
+            secrets,
+            member,
+            facts::look(config).node_ip,
+            over,
+            by,
+        );
         let text = job.written().map_err(|error| NodeError::Etcd {
             operation: "begin",
             object: "a copy of its data".to_owned(),

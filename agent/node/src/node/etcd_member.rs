@@ -242,15 +242,16 @@ impl Node {
         };
         match action {
             Action::JoinEtcd { name, peer_url } => {
-                let as_whom = (name.as_str(), peer_url.as_str());
-                self.etcd.join(&at, as_whom, &self.ledger).await
+                self.etcd
+                    .join(&at, name.as_str(), peer_url.as_str(), &self.ledger)
+                    .await
             }
-            Action::PromoteMember { id, name } => self.etcd.promote(&at, (*id, name)).await,
+            Action::PromoteMember { id, name } => self.etcd.promote(&at, *id, name).await,
             Action::UpdateMember { id, name, peer_url } => {
                 let at = self.anywhere(entry, peer_url, own).await;
-                self.etcd.update(&at, (*id, name), peer_url).await
+                self.etcd.update(&at, *id, name, peer_url).await
             }
-            Action::RemoveMember { id, name, .. } => self.etcd.remove(&at, (*id, name)).await,
+            Action::RemoveMember { id, name, .. } => self.etcd.remove(&at, *id, name).await,
             Action::AcquireLock {
                 maintenance_lock,
                 over,
@@ -262,7 +263,7 @@ impl Node {
             }
             Action::ReleaseLock { seen } => self.etcd.release_lock(&at, seen).await,
             Action::DisarmAlarm { id, alarm, .. } => {
-                let disarmed = self.etcd.disarm(&at, (*id, alarm)).await;
+                let disarmed = self.etcd.disarm(&at, *id, alarm).await;
                 disarmed.map_err(|why| NodeError::Etcd {
                     operation: "disarm",
                     object: format!("alarm {alarm} of {id}"),
@@ -282,7 +283,7 @@ impl Node {
                 // Whatever comes of it, it is not tried again at every look.
                 self.etcd_memory.virtual_ip.note();
                 self.etcd_memory.slow_disk.note();
-                let forfeited = self.etcd.forfeit((own, &peer_url), false).await;
+                let forfeited = self.etcd.forfeit(own, &peer_url, false).await;
                 forfeited.map(drop).map_err(|why| NodeError::Etcd {
                     operation: "move the leadership of",
                     object: format!("etcd member {name} ({id})"),
@@ -292,8 +293,8 @@ impl Node {
             Action::LeaveEtcd { .. } if !self.leaving() => Err(NodeError::CalledOff),
             Action::LeaveEtcd { id, name } => {
                 // Best effort: the others elect somebody anyway.
-                let _ = self.etcd.forfeit((own, &peer_url), true).await;
-                self.etcd.remove(&at, (*id, name)).await
+                let _ = self.etcd.forfeit(own, &peer_url, true).await;
+                self.etcd.remove(&at, *id, name).await
             }
             _ => Ok(()),
         }
@@ -329,7 +330,7 @@ impl Node {
                 at.extend(self.ledger.control_planes());
                 at.remove(&own);
             }
-            self.etcd.may_recover(&at, (order, &self.ledger)).await?;
+            self.etcd.may_recover(&at, order, &self.ledger).await?;
         }
         match action {
             Action::RestoreEtcd {
@@ -346,8 +347,13 @@ impl Node {
                     self.systemd.start(unit).await?;
                     return self.data.settle(order);
                 }
-                let as_whom = (name.as_str(), peer_url.as_str());
-                let told = self.data.prepare(order, from, as_whom, &self.ledger)?;
+                let told = self.data.prepare(
+                    order,
+                    from,
+                    name.as_str(),
+                    peer_url.as_str(),
+                    &self.ledger,
+                )?;
                 let told = told + &machine_plan::render::etcd_path(&entry.bundle.config);
                 files::set_note(&note(variables), &told)?;
                 self.systemd.start(unit).await?;

@@ -59,7 +59,8 @@ impl Node {
         &self,
         entry: &Entry,
         part: Part,
-        (desired, observed): (&Desired, &Observed),
+        desired: &Desired,
+        observed: &Observed,
     ) -> Option<u16> {
         match part {
             Part::Etcd => {
@@ -69,7 +70,7 @@ impl Node {
             Part::ApiServer => self.api_server_minor(entry).await,
             Part::Controllers => {
                 for ((name, port), wanted) in CONTROLLERS.into_iter().zip(&desired.controllers) {
-                    if !pods::has_begun(desired.pod_logs(), (name, &desired.hostname), wanted)
+                    if !pods::has_begun(desired.pod_logs(), name, &desired.hostname, wanted)
                         || !retire::listens(port).await
                     {
                         return None;

@@ -35,13 +35,14 @@ pub async fn connect(
     secrets: &ClusterSecrets,
     own: &MachineIdentity,
 ) -> anyhow::Result<Link> {
-    connect_to(at.0, at, secrets, own).await
+    connect_to(at.0, at.0, at.1, secrets, own).await
 }
 
 /// The same where the machine has to show this name.
 pub(crate) async fn connect_to(
     name: &str,
-    (host, port): (&str, u16),
+    host: &str,
+    port: u16,
     secrets: &ClusterSecrets,
     own: &MachineIdentity,
 ) -> anyhow::Result<Link> {

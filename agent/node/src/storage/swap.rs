@@ -80,7 +80,7 @@ async fn make(path: &Path, bytes: u64) -> anyhow::Result<()> {
     let place = path.parent().unwrap_or(path);
     let room = statvfs(place).with_context(|| format!("look how full {} is", place.display()))?;
     let of = |blocks: u64| blocks.saturating_mul(room.f_frsize);
-    reserve(path, bytes, (of(room.f_blocks), of(room.f_bavail)))?;
+    reserve(path, bytes, of(room.f_blocks), of(room.f_bavail))?;
     let text = path.display().to_string();
     programs::run("mkswap", &[&text], "", MAKE).await?;
     programs::run("swapon", &[&text], "", MAKE).await?;
@@ -89,7 +89,7 @@ async fn make(path: &Path, bytes: u64) -> anyhow::Result<()> {
 }
 
 /// A file that has all its blocks: the kernel writes to them without the file system, which has so many bytes in all, and so many free.
-fn reserve(path: &Path, bytes: u64, (all, free): (u64, u64)) -> anyhow::Result<File> {
+fn reserve(path: &Path, bytes: u64, all: u64, free: u64) -> anyhow::Result<File> {
     let mib = |bytes: u64| bytes >> 20;
     ensure!(
         free.saturating_sub(bytes) >= all / FREE_PART,
@@ -117,7 +117,7 @@ mod tests {
     fn a_file_is_reserved_whole_and_never_takes_the_last_fifth() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("swap");
-        let facts = reserve(&path, 1 << 20, (10 << 20, 3 << 20))
+        let facts = reserve(&path, 1 << 20, 10 << 20, 3 << 20)
             .unwrap()
             .metadata()
             .unwrap();
@@ -125,7 +125,7 @@ mod tests {
         assert!(facts.blocks() * 512 >= 1 << 20, "{} blocks", facts.blocks());
         forget(&path).unwrap();
         forget(&path).unwrap();
-        let error = reserve(&path, 2 << 20, (10 << 20, 3 << 20)).unwrap_err();
+        let error = reserve(&path, 2 << 20, 10 << 20, 3 << 20).unwrap_err();
         assert!(error.to_string().contains("have to stay so"), "{error:#}");
         assert!(!path.exists());
     }

@@ -112,14 +112,21 @@ impl ApiServer {
 
     /// The same, for another port.
     pub fn client_at(&self, port: u16) -> KubeClient {
-        let connector = Connector::new(("127.0.0.1", port), self.authority.certificate_pem(), None);
+        let connector = Connector::new("127.0.0.1", port, self.authority.certificate_pem(), None);
         KubeClient::new(connector.unwrap())
     }
 
     /// A client with this to show.
     pub fn client_with(&self, identity: Option<&ClientIdentity>) -> KubeClient {
-        let at = ("127.0.0.1", self.port);
-        KubeClient::new(Connector::new(at, self.authority.certificate_pem(), identity).unwrap())
+        KubeClient::new(
+            Connector::new(
+                "127.0.0.1",
+                self.port,
+                self.authority.certificate_pem(),
+                identity,
+            )
+            .unwrap(),
+        )
     }
 
     /// The methods and paths, without queries, in order.

@@ -294,7 +294,7 @@ async fn start() -> anyhow::Result<()> {
     let now = Record::last().map(|last| last.floor()).unwrap_or_default();
     let record = Record {
         rollback,
-        ..Record::of(&start, running, (now, floor), &order.by, order.works)
+        ..Record::of(&start, running, now, floor, &order.by, order.works)
     };
     match record.keep() {
         // The running version may be the reason why the state partition is full. The boot loader still counts the tries.

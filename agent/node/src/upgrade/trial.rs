@@ -98,7 +98,8 @@ impl Record {
     pub fn of(
         start: &Start,
         from: Version,
-        (floor, raises_floor): (Version, Version),
+        floor: Version,
+        raises_floor: Version,
         by: &str,
         before: Works,
     ) -> Self {

@@ -41,9 +41,8 @@ fn record(taken: i64, taking: Option<(u64, i64)>) -> BackupsSeen {
 
 fn who(members: &[Member], seen: &BackupsSeen, clock: i64) -> Vec<u64> {
     let up = Duration::from_secs(100_000);
-    let takes = |m: &&Member| {
-        due((HOUR, false), (members, m.id), seen, Now { clock, up }) == Some(Due::Take)
-    };
+    let takes =
+        |m: &&Member| due(HOUR, false, members, m.id, seen, Now { clock, up }) == Some(Due::Take);
     members.iter().filter(takes).map(|m| m.id.0).collect()
 }
 
@@ -97,7 +96,7 @@ fn a_clock_that_is_wrong_costs_one_copy_and_no_more() {
             clock: NOON,
             up: Duration::from_secs(up),
         };
-        due((HOUR, false), (&members, MemberId(2)), seen, now)
+        due(HOUR, false, &members, MemberId(2), seen, now)
     };
     let well = ended(RunEnd::default());
     assert_eq!(then(&well, 13_599), None);
@@ -142,7 +141,7 @@ fn sending_keeps_no_copy_from_being_taken_and_is_tried_again() {
             clock: NOON + 9,
             up: Duration::from_secs(up),
         };
-        due((HOUR, true), (&members, MemberId(2)), seen, now)
+        due(HOUR, true, &members, MemberId(2), seen, now)
     };
     let with = |taking: Runs, sending: Runs| BackupsSeen {
         taking,

@@ -122,7 +122,7 @@ impl Pins {
 
     /// With what this config is run by now: of Kubernetes where the machine is in a cluster, and of etcd where it has data.
     #[must_use]
-    pub fn holding(mut self, config: &MachineConfig, (in_cluster, has_data): (bool, bool)) -> Self {
+    pub fn holding(mut self, config: &MachineConfig, in_cluster: bool, has_data: bool) -> Self {
         if let Some(runs) = config.image_versions() {
             if in_cluster {
                 self.kubelet = self.kubelet.max(Some(runs.kubelet.minor()));
@@ -188,7 +188,7 @@ impl Pins {
 
     /// After a raise from that minor, in this boot of this system.
     #[must_use]
-    pub fn raised(mut self, raise: Raise, from: u16, (system, boot): (Version, &str)) -> Self {
+    pub fn raised(mut self, raise: Raise, from: u16, system: Version, boot: &str) -> Self {
         let minor = Some(raise.minor);
         match raise.part {
             Part::Etcd => self.etcd = minor,

@@ -27,15 +27,11 @@ fn all() -> Image {
 /// Of a machine that has been in a cluster with Kubernetes 1.35 and etcd 3.6.
 fn held(config: &MachineConfig) -> Pins {
     let runs = Pins::default().run(config.clone(), &image("v1.35.1", "v3.6.1"));
-    Pins::default().holding(&runs, (true, true))
+    Pins::default().holding(&runs, true, true)
 }
 
 fn raised(pins: Pins, part: Part, minor: u16) -> Pins {
-    pins.raised(
-        Raise { part, minor },
-        minor - 1,
-        (Version::default(), "one"),
-    )
+    pins.raised(Raise { part, minor }, minor - 1, Version::default(), "one")
 }
 
 fn runs(pins: &Pins, config: &MachineConfig) -> Vec<u16> {
@@ -62,7 +58,7 @@ fn a_new_machine_runs_what_its_config_names_and_one_in_a_cluster_what_it_ran() {
         "{misfit:?}"
     );
     let back = Pins::default()
-        .holding(&Pins::default().run(new, &all()), (true, true))
+        .holding(&Pins::default().run(new, &all()), true, true)
         .misfit(&old, &all());
     assert!(back.unwrap().why.contains("does not go back to v1.35"));
 }

@@ -37,7 +37,7 @@ pub(super) fn files(network: &Network) -> Vec<RenderedFile> {
             let path = format!("/etc/systemd/network/09-machined-{name}@{place}.network");
             files.push(RenderedFile::public(
                 path,
-                member(card, (made, name), interface.mtu),
+                member(card, made, name, interface.mtu),
             ));
         }
     }
@@ -107,7 +107,7 @@ fn device(name: &str, made: &Made) -> String {
 }
 
 /// A card that is in a bond or bridge. Its present hardware address may be that one's.
-fn member(card: &InterfaceSelector, (made, name): (&Made, &str), mtu: Option<u32>) -> String {
+fn member(card: &InterfaceSelector, made: &Made, name: &str, mtu: Option<u32>) -> String {
     let mut text = String::from("[Match]\n");
     match card {
         InterfaceSelector::Name(name) => line(&mut text, "Name", name),

@@ -58,7 +58,8 @@ impl Rollout {
         order: Order,
         leader: &str,
         before: Option<&Self>,
-        (listing, asked): (&Listing, &BTreeMap<String, Asked>),
+        listing: &Listing,
+        asked: &BTreeMap<String, Asked>,
     ) -> Result<Self, Vec<String>> {
         let mut refused = order.options.problems();
         refused.extend(before.and_then(Self::stands));

@@ -93,7 +93,7 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
     machine.running = Some(report.running);
     if report.running == terms.version {
         return match terms.raise {
-            Some(raise) => raises(machine, (report, was_absent), raise, terms),
+            Some(raise) => raises(machine, report, was_absent, raise, terms),
             None => runs_it(machine, report, terms),
         };
     }
@@ -122,7 +122,7 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
             machine.enter(State::Skipped, "it runs a later version");
             None
         }
-        State::Pending => pending(machine, (report, was_absent)),
+        State::Pending => pending(machine, report, was_absent),
         State::Prepared { generation } => prepared(machine, generation, report, terms),
         // In the boot of the order a fall back is an earlier one.
         State::Upgrading { boot, .. } if boot != report.boot && left.is_some() => left,
@@ -132,7 +132,7 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
             accepted,
         } => {
             let accepted = accepted && boot == report.boot;
-            ordered(machine, (generation, accepted), report, terms)
+            ordered(machine, generation, accepted, report, terms)
         }
         State::Proving { .. } | State::Done => left.or_else(|| {
             Some(News::Failed(format!(
@@ -147,7 +147,8 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
 /// It has the version, and is at a later step. It is there once the program itself says so.
 fn raises(
     machine: &mut Machine,
-    (report, was_absent): (&Report, bool),
+    report: &Report,
+    was_absent: bool,
     raise: Raise,
     terms: &Terms<'_>,
 ) -> Option<News> {
@@ -177,7 +178,7 @@ fn raises(
     }
     match (machine.state.clone(), &minors.went_back) {
         (State::Failed | State::Skipped, _) => None,
-        (State::Pending, _) => pending(machine, (report, was_absent)),
+        (State::Pending, _) => pending(machine, report, was_absent),
         (State::Prepared { generation }, _) => prepared(machine, generation, report, terms),
         (
             State::Upgrading {
@@ -196,7 +197,8 @@ fn raises(
             _,
         ) => ordered(
             machine,
-            (generation, accepted && boot == report.boot),
+            generation,
+            accepted && boot == report.boot,
             report,
             terms,
         ),
@@ -210,7 +212,7 @@ fn raises(
     }
 }
 
-fn pending(machine: &mut Machine, (report, was_absent): (&Report, bool)) -> Option<News> {
+fn pending(machine: &mut Machine, report: &Report, was_absent: bool) -> Option<News> {
     let busy = report.busy();
     machine.absent = busy.is_some();
     if machine.absent || was_absent {
@@ -245,7 +247,8 @@ fn prepared(
 /// It runs the old version still. `accepted`: it has taken the order in this boot.
 fn ordered(
     machine: &mut Machine,
-    (generation, accepted): (u64, bool),
+    generation: u64,
+    accepted: bool,
     report: &Report,
     terms: &Terms<'_>,
 ) -> Option<News> {

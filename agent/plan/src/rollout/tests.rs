@@ -17,17 +17,17 @@ fn at_most(count: u8) -> Options {
 }
 
 fn small(options: Options) -> World {
-    World::new(cluster((0, 3, 4)), options, 0)
+    World::new(cluster(0, 3, 4), options, 0)
 }
 
 #[test]
 fn two_hundred_machines_go_by_one_order_and_never_more_than_the_bound_are_away() {
     for seed in 0..4 {
-        let mut machines = cluster(if seed % 2 == 0 {
-            (0, 3, 197)
+        let mut machines = if seed % 2 == 0 {
+            cluster(0, 3, 197)
         } else {
-            (3, 2, 195)
-        });
+            cluster(3, 2, 195)
+        };
         let kinds = [
             Sickness::FallsBack,
             Sickness::StaysDark,
@@ -106,7 +106,7 @@ fn whatever_happens_to_leaders_and_machines_it_ends_with_each_restarted_once() {
             pause_seconds: [0, 30][seed / 6 % 2],
             ..at_most(3)
         };
-        let mut world = World::new(cluster(shape), options, seed as u64);
+        let mut world = World::new(cluster(shape.0, shape.1, shape.2), options, seed as u64);
         world.kills = 10;
         while world.record.phase != Phase::Done {
             let now = world.now;
@@ -187,7 +187,7 @@ fn a_site_loses_its_power_at_any_moment_and_nobody_falls_back() {
 
 #[test]
 fn machines_of_role_etcd_go_first_and_workers_last() {
-    let mut world = World::new(cluster((3, 2, 10)), Options::default(), 0);
+    let mut world = World::new(cluster(3, 2, 10), Options::default(), 0);
     assert_eq!(world.record.next().unwrap().name, "e1");
     world.until_it_is(Phase::Done);
     assert_eq!(
@@ -218,7 +218,7 @@ fn a_version_that_falls_back_is_begun_nowhere_else_until_a_person_says_so() {
     // The record remembers it where the machine does not, and the machine where the record is lost.
     let aborted = world.record.clone().steered(Steer::Abort, "ann").unwrap();
     for (machines, before) in [
-        (&cluster((0, 3, 4)), Some(&aborted)),
+        (&cluster(0, 3, 4), Some(&aborted)),
         (&world.machines, None),
         (&world.machines, Some(&aborted)),
     ] {
@@ -431,7 +431,7 @@ fn machines_that_join_go_too_unless_they_are_newer_and_those_that_leave_are_not_
     let mut world = small(Options::default());
     world.machine("w4").cut_power(u64::MAX);
     world.until_it_is(Phase::Waiting);
-    world.machines.extend(cluster((0, 0, 6)).split_off(4));
+    world.machines.extend(cluster(0, 0, 6).split_off(4));
     world.machine("w6").report.running = "1.3.0".parse().unwrap();
     world.machine("cp2").report.running = "1.3.0".parse().unwrap();
     world.machines.retain(|one| one.name != "w4");
@@ -444,7 +444,7 @@ fn machines_that_join_go_too_unless_they_are_newer_and_those_that_leave_are_not_
 
 #[test]
 fn a_downgrade_takes_machines_with_a_later_version() {
-    let mut machines = cluster((0, 3, 2));
+    let mut machines = cluster(0, 3, 2);
     machines[0].report.running = "1.3.0".parse().unwrap();
     let mut world = World::new(
         machines,
@@ -463,7 +463,7 @@ fn a_downgrade_takes_machines_with_a_later_version() {
 
 #[test]
 fn all_that_speaks_against_an_order_is_said_at_once() {
-    let mut machines = cluster((0, 3, 200));
+    let mut machines = cluster(0, 3, 200);
     for one in &mut machines[..200] {
         one.report.running = "1.3.0".parse().unwrap();
     }
@@ -490,7 +490,7 @@ fn all_that_speaks_against_an_order_is_said_at_once() {
 
 #[test]
 fn the_largest_record_fits_into_a_config_map_and_one_look_asks_few() {
-    let mut record = begin(&cluster((0, 3, 997)), order(Options::default()), None).unwrap();
+    let mut record = begin(&cluster(0, 3, 997), order(Options::default()), None).unwrap();
     assert!(record.to_ask(0).len() <= 64);
     let asked: std::collections::BTreeSet<_> = (0..64)
         .flat_map(|look| record.to_ask(look))
@@ -503,7 +503,7 @@ fn the_largest_record_fits_into_a_config_map_and_one_look_asks_few() {
     }
     assert!(serde_json::to_string(&record).unwrap().len() < 1 << 20);
     assert!(
-        begin(&cluster((0, 3, 998)), order(Options::default()), None).unwrap_err()[0]
+        begin(&cluster(0, 3, 998), order(Options::default()), None).unwrap_err()[0]
             .contains("takes 1000")
     );
 }

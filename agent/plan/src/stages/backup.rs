@@ -29,8 +29,14 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         Probe::Absent => Some(0),
         Probe::Unreadable(_) => None,
     };
-    let wish = (interval, look.desired.etcd.backup_sends);
-    match due(wish, (members, own.id), &observed.etcd.backups, now) {
+    match due(
+        interval,
+        look.desired.etcd.backup_sends,
+        members,
+        own.id,
+        &observed.etcd.backups,
+        now,
+    ) {
         Some(due) => Verdict::act(vec![Action::BackUpEtcd {
             id: own.id,
             take: due == Due::Take,

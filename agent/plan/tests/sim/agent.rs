@@ -120,7 +120,7 @@ impl World {
             self.judge(at, action, fresh);
             self.judge_lock(at, action, &seen, fresh || guarded);
             if let Action::GoDown { .. } = action {
-                self.judge_going_down(at, &seen, (fresh, fresh || guarded));
+                self.judge_going_down(at, &seen, fresh, fresh || guarded);
             }
             match killed.filter(|(when, _)| usize::from(*when) == index) {
                 None if self.act(at, action, true) && self.machines[at].boot == boot => {}

@@ -190,7 +190,7 @@ impl World {
     }
 
     /// Before a machine goes down. `fresh`: all that it was decided from is so; `held`: or its lock was renewed right before.
-    pub(crate) fn judge_going_down(&mut self, at: usize, seen: &Seen, (fresh, held): (bool, bool)) {
+    pub(crate) fn judge_going_down(&mut self, at: usize, seen: &Seen, fresh: bool, held: bool) {
         let machine = &self.machines[at];
         let asked = machine
             .orders

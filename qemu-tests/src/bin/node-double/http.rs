@@ -54,7 +54,8 @@ impl Door {
     /// The answer's code and what is in it; `kind` is the body's type below `application/`.
     pub(crate) async fn ask(
         &self,
-        (method, path): (&str, &str),
+        method: &str,
+        path: &str,
         kind: &str,
         body: &Value,
     ) -> anyhow::Result<(u16, Value)> {
@@ -86,11 +87,12 @@ impl Door {
     /// The same, for what has to be done.
     pub(crate) async fn told(
         &self,
-        (method, path): (&str, &str),
+        method: &str,
+        path: &str,
         kind: &str,
         body: &Value,
     ) -> anyhow::Result<()> {
-        let (code, answer) = self.ask((method, path), kind, body).await?;
+        let (code, answer) = self.ask(method, path, kind, body).await?;
         ensure!(code < 300, "{method} {path}: {code} {answer}");
         Ok(())
     }

@@ -35,7 +35,7 @@ pub(crate) fn here(path: &str) -> String {
 }
 
 /// The program of this name in the folder that a unit's variable names, or else in that one.
-pub(crate) fn named(name: &str, (variables, variable): (&str, &str), otherwise: &str) -> String {
+pub(crate) fn named(name: &str, variables: &str, variable: &str, otherwise: &str) -> String {
     let folder = variables
         .lines()
         .find_map(|line| line.strip_prefix(variable)?.strip_prefix('='));
@@ -44,5 +44,5 @@ pub(crate) fn named(name: &str, (variables, variable): (&str, &str), otherwise: 
 
 /// What `env` starts of this name, by a unit's variables.
 pub(crate) fn by_path(name: &str, variables: &str) -> String {
-    named(name, (variables, "PATH"), "/usr/bin")
+    named(name, variables, "PATH", "/usr/bin")
 }

@@ -104,7 +104,8 @@ fn version(variables: &str) -> &'static str {
     SAID.get_or_init(|| {
         let program = image::named(
             "kubelet",
-            (variables, "KUBELET_PROGRAMS"),
+            variables,
+            "KUBELET_PROGRAMS",
             "/usr/lib/kubernetes/bin",
         );
         let said = Path::new("/var/slots").exists().then(|| {
@@ -191,7 +192,7 @@ impl Node {
 
     async fn register(&self, door: &Door) -> anyhow::Result<()> {
         let path = format!("/api/v1/nodes/{}", self.name);
-        let (code, _) = door.ask(("GET", &path), "json", &Value::Null).await?;
+        let (code, _) = door.ask("GET", &path, "json", &Value::Null).await?;
         if code != 404 {
             anyhow::ensure!(code == 200, "GET {path}: {code}");
             return Ok(());
@@ -210,7 +211,7 @@ impl Node {
             "spec": { "taints": self.taints },
             "status": self.status(false),
         });
-        door.told(("POST", "/api/v1/nodes"), "json", &node).await?;
+        door.told("POST", "/api/v1/nodes", "json", &node).await?;
         println!("node: registered {}", self.name);
         Ok(())
     }
@@ -218,7 +219,7 @@ impl Node {
     async fn tell(&self, door: &Door, ready: bool) -> anyhow::Result<()> {
         let path = format!("/api/v1/nodes/{}/status", self.name);
         let patch = json!({ "status": self.status(ready) });
-        door.told(("PATCH", &path), "strategic-merge-patch+json", &patch)
+        door.told("PATCH", &path, "strategic-merge-patch+json", &patch)
             .await
     }
 
@@ -236,18 +237,18 @@ impl Node {
                 "renewTime": now.to_string(),
             },
         });
-        let (code, seen) = door.ask(("GET", &path), "json", &Value::Null).await?;
+        let (code, seen) = door.ask("GET", &path, "json", &Value::Null).await?;
         if code == 404 {
-            return door.told(("POST", leases), "json", &lease).await;
+            return door.told("POST", leases, "json", &lease).await;
         }
         lease["metadata"]["resourceVersion"] = seen["metadata"]["resourceVersion"].clone();
-        door.told(("PUT", &path), "json", &lease).await
+        door.told("PUT", &path, "json", &lease).await
     }
 
     /// Nothing but static pods runs here: one that is to leave has left.
     async fn let_go(&self, door: &Door) -> anyhow::Result<()> {
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name);
-        let (_, pods) = door.ask(("GET", &path), "json", &Value::Null).await?;
+        let (_, pods) = door.ask("GET", &path, "json", &Value::Null).await?;
         for pod in pods["items"].as_array().into_iter().flatten() {
             let metadata = &pod["metadata"];
             play(door, pod).await?;
@@ -260,7 +261,7 @@ impl Node {
             };
             let path = format!("/api/v1/namespaces/{space}/pods/{name}");
             let now = json!({ "gracePeriodSeconds": 0 });
-            door.told(("DELETE", &path), "json", &now).await?;
+            door.told("DELETE", &path, "json", &now).await?;
         }
         Ok(())
     }
@@ -285,6 +286,6 @@ async fn play(door: &Door, pod: &Value) -> anyhow::Result<()> {
         said("/metadata/name")
     );
     let status = json!({ "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] } });
-    door.told(("PATCH", &path), "strategic-merge-patch+json", &status)
+    door.told("PATCH", &path, "strategic-merge-patch+json", &status)
         .await
 }

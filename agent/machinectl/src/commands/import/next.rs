@@ -122,7 +122,8 @@ fn name(membership: &Membership, args: &KubeadmArgs, others: &Folder) -> String 
 
 /// This command again with further words, after what has to be run before.
 pub(super) fn whole_command(
-    (args, tool): (&KubeadmArgs, &Tool),
+    args: &KubeadmArgs,
+    tool: &Tool,
     asked: &[String],
     wanted: &Wanted,
 ) -> String {

@@ -79,8 +79,13 @@ pub(in crate::commands) async fn run(common: &Common, args: RollbackArgs) -> Res
         };
         Box::pin(start(session, &target, switch)).await
     });
-    let again = ("machinectl rollback".to_owned(), args.power);
-    conclude(session, done.await, "rolled back", again)
+    conclude(
+        session,
+        done.await,
+        "rolled back",
+        "machinectl rollback".to_owned(),
+        args.power,
+    )
 }
 
 #[derive(Default)]

@@ -53,8 +53,15 @@ fn the_address_of_a_call_is_in_the_servers_certificate_alone() {
             csr_pem: SigningRequest::generate("w2").unwrap().csr_pem,
             purpose: purpose.into(),
         };
-        let claimed = (false, &claimed.iter().copied().collect());
-        let signed = sign(&bundle, &from(away), &request, SystemTime::now(), claimed).unwrap();
+        let signed = sign(
+            &bundle,
+            &from(away),
+            &request,
+            SystemTime::now(),
+            false,
+            &claimed.iter().copied().collect(),
+        )
+        .unwrap();
         inspect(&signed).unwrap().ips.contains(&away)
     };
     assert!(sign(v1::CertificatePurpose::MachineApi, &[]));
@@ -116,7 +123,8 @@ fn a_kubelets_certificate_is_its_nodes_and_none_is_signed_while_the_cluster_is_m
             &peer,
             &request,
             SystemTime::now(),
-            (bootstrapping, &BTreeSet::new()),
+            bootstrapping,
+            &BTreeSet::new(),
         )
     };
     let signed = sign(false).unwrap();
@@ -210,7 +218,8 @@ fn a_worker_signs_nothing() {
         &peer,
         &request,
         SystemTime::now(),
-        (false, &BTreeSet::new()),
+        false,
+        &BTreeSet::new(),
     )
     .unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);

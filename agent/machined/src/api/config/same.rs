@@ -76,7 +76,8 @@ pub(super) fn same_etcd(old: &Bundle, new: &Bundle, tried: bool) -> Result<(), S
 pub(super) fn same_kubernetes(
     ledger: &Ledger,
     old: &MachineConfig,
-    (new, text): (&MachineConfig, &str),
+    new: &MachineConfig,
+    text: &str,
 ) -> Result<(), Status> {
     const FIELD: &str = "cluster.kubernetesVersion";
     let (has, named, would) = (

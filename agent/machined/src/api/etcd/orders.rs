@@ -145,7 +145,7 @@ pub(in crate::api) async fn recovery(
             .filter(|_| !wish.force)
     });
     // Whoever goes back in time has to say so by force, and means no cluster that nobody can use.
-    let locked = locked(control, ledger, (&from, wish)).await;
+    let locked = locked(control, ledger, &from, wish).await;
     let refused = refused.or_else(|| locked.clone().filter(|_| !wish.without_key));
     let mut explanation = survey.explained(&from);
     explanation.extend(anothers.map(str::to_owned));
@@ -162,7 +162,8 @@ pub(in crate::api) async fn recovery(
 async fn locked(
     control: &dyn NodeControl,
     ledger: &Ledger,
-    (from, wish): (&RecoverySource, &v1::EtcdRecoverWish),
+    from: &RecoverySource,
+    wish: &v1::EtcdRecoverWish,
 ) -> Option<String> {
     let told = |secret: &v1::EncryptedSecret| Encrypted {
         name: secret.name.clone(),

@@ -58,7 +58,8 @@ impl Machine {
                 &peer,
                 &request,
                 now,
-                (bootstrapping, &claimed),
+                bootstrapping,
+                &claimed,
             )
         };
         let result = document::blocking(sign).await?;

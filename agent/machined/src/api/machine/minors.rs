@@ -80,7 +80,7 @@ impl Machine {
             }
         }
         if mode == v1::RaiseMode::Raise && answer == v1::RaiseMinorResponse::default() {
-            self.take_step(peer, (raise, from), &request).await?;
+            self.take_step(peer, raise, from, &request).await?;
         }
         Ok(answer)
     }
@@ -132,7 +132,8 @@ impl Machine {
     async fn take_step(
         &self,
         peer: &Peer,
-        (raise, from): (Raise, u16),
+        raise: Raise,
+        from: u16,
         request: &v1::RaiseMinorRequest,
     ) -> Result<(), Status> {
         let mut reboot = power::order(
@@ -151,7 +152,7 @@ impl Machine {
             self.parts.control.system().running,
         );
         let raised = document::blocking(move || {
-            ledger.change_pins(|pins| pins.raised(raise, from, (system, &boot::boot_id())))
+            ledger.change_pins(|pins| pins.raised(raise, from, system, &boot::boot_id()))
         })
         .await?;
         let record = Record::new(peer, "RaiseMinor").object(raise.to_string());

@@ -31,7 +31,7 @@ async fn machine(lines: &str) -> Served {
     let config = &served.ledger.current().unwrap().bundle.config;
     served
         .ledger
-        .change_pins(|pins| pins.holding(config, (true, true)))
+        .change_pins(|pins| pins.holding(config, true, true))
         .unwrap();
     *served.control.system.lock().unwrap() = System {
         running: "1.1.0".parse().unwrap(),

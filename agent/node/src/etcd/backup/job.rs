@@ -61,7 +61,8 @@ impl Job {
     pub fn new(
         config: &MachineConfig,
         secrets: Option<&ClusterSecrets>,
-        (member, address): (MemberId, IpAddr),
+        member: MemberId,
+        address: IpAddr,
         over: Option<i64>,
         proxy: impl Fn(&str) -> Option<Secret>,
     ) -> Self {

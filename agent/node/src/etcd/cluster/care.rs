@@ -66,11 +66,11 @@ impl EtcdClient {
         let mut client = self.connect(ip).await.ok()?;
         let list = limited(client.member_list()).await.ok()?;
         let why = "without the quorum's word";
-        let kept = (
+        let (lock, backup) = (
             Probe::Unreadable(why.to_owned()),
             Probe::Unreadable(why.to_owned()),
         );
-        Some(Voter::of(ip, &list, kept, client))
+        Some(Voter::of(ip, &list, lock, backup, client))
     }
 
     /// Every member that this one lists, each with its own words.
@@ -176,7 +176,7 @@ impl EtcdClient {
         }
         if ip == own.0 {
             // Where nothing can be written, nobody could be told that it hands over.
-            self.forfeit(own, full).await?;
+            self.forfeit(own.0, own.1, full).await?;
         }
         self.defragment(ip).await
     }
@@ -185,7 +185,8 @@ impl EtcdClient {
     pub async fn disarm(
         &self,
         at: &BTreeSet<IpAddr>,
-        (id, alarm): (MemberId, &str),
+        id: MemberId,
+        alarm: &str,
     ) -> Result<(), String> {
         let mut client = self.voter(at).await?.client;
         let kind = ALARMS.iter().find(|(_, word)| *word == alarm);

@@ -15,7 +15,8 @@ impl EtcdClient {
     /// change of members that is under way does not keep it.
     pub async fn forfeit(
         &self,
-        (own, own_url): (IpAddr, &str),
+        own: IpAddr,
+        own_url: &str,
         goes: bool,
     ) -> Result<Option<String>, String> {
         // Who does not answer does not lead for long.

@@ -96,8 +96,10 @@ async fn of_two_that_are_added_in_the_same_moment_none_waits_in_vain() {
     let join = async |index: usize| {
         let machine = &machines.machines[index];
         let url = machine.desired().etcd.peer_url;
-        let as_whom = (machine.name.as_str(), url.as_str());
-        machine.cluster.join(&at, as_whom, &machine.ledger).await
+        machine
+            .cluster
+            .join(&at, machine.name.as_str(), url.as_str(), &machine.ledger)
+            .await
     };
     // etcd drops one of two such changes, and says nothing to who asked for it.
     let (second, third) = futures_util::join!(join(1), join(2));
@@ -138,10 +140,7 @@ async fn who_leads_hands_over(machines: &Machines) {
         for machine in machines.machines.iter().filter(|m| m.name != leads) {
             assert_eq!(machine.with_the_address().await, None);
             let url = machine.desired().etcd.peer_url;
-            let nothing = machine
-                .cluster
-                .forfeit((machine.address(), &url), true)
-                .await;
+            let nothing = machine.cluster.forfeit(machine.address(), &url, true).await;
             assert_eq!(nothing, Ok(None), "only who leads hands over");
         }
         let machine = machines.machines.iter().find(|m| m.name == leads).unwrap();

@@ -48,7 +48,8 @@ impl EtcdClient {
     pub async fn secrets_unread_by(
         &self,
         keys: &EncryptionKeys,
-        (at, prefix): (&BTreeSet<IpAddr>, &str),
+        at: &BTreeSet<IpAddr>,
+        prefix: &str,
     ) -> Result<Vec<String>, Failed> {
         let keys: Vec<_> = keys.all().filter_map(|key| opener(key.expose())).collect();
         let all = async {

@@ -9,7 +9,7 @@ async fn who_could_not_be_remembered_is_not_added() {
     let folder = scratch.path().join("ledger");
     let (cluster, nobody) = (EtcdClient::new(scratch.path()), BTreeSet::new());
     let join = async || {
-        let done = cluster.join(&nobody, ("cp2", "https://b:2380"), &ledger);
+        let done = cluster.join(&nobody, "cp2", "https://b:2380", &ledger);
         done.await.unwrap_err().to_string()
     };
     std::fs::remove_dir_all(&folder).unwrap();

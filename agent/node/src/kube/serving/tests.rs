@@ -152,7 +152,7 @@ async fn approving(there: (u16, Value), change: u16) -> (Result<bool, Error>, us
         }
     })
     .await;
-    let done = approve(&api.client(), ("a", "uid of a"), "w1").await;
+    let done = approve(&api.client(), "a", "uid of a", "w1").await;
     (done, count.load(Ordering::SeqCst))
 }
 

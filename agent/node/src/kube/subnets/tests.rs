@@ -11,7 +11,7 @@ async fn tried(nodes: Value, patched: (u16, Value)) -> Result<Option<String>, St
     })
     .await;
     let cidrs = ["10.244.1.0/24".parse().unwrap()];
-    given(&api.client(), ("cp2", &cidrs), Instant::now() + SURE).await
+    given(&api.client(), "cp2", &cidrs, Instant::now() + SURE).await
 }
 
 #[tokio::test]

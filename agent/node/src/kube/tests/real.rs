@@ -185,11 +185,12 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
     printed(cluster.kubectl(&["create", "-f", "-"], &node.to_string()));
     let cidrs = cluster.desired.next_pod_cidrs(&[]).unwrap();
     for _ in 0..2 {
-        let given = (NODE, cidrs.as_slice());
-        kube.assign_pod_cidrs(access, given, NODE).await.unwrap();
+        kube.assign_pod_cidrs(access, NODE, cidrs.as_slice(), NODE)
+            .await
+            .unwrap();
     }
     let other = ["10.244.1.0/24".parse().unwrap()];
-    let refused = kube.assign_pod_cidrs(access, (NODE, &other), NODE).await;
+    let refused = kube.assign_pod_cidrs(access, NODE, &other, NODE).await;
     let why = refused.unwrap_err().to_string();
     assert!(why.contains("may not change podCIDR"), "{why}");
     let (labels, taints) = (&cluster.desired.node.labels, &cluster.desired.node.taints);
@@ -402,7 +403,7 @@ async fn cluster_info(cluster: &ControlPlane) {
     let authority = std::fs::read_to_string(cluster.path("/etc/kubernetes/pki/ca.crt")).unwrap();
     let host = cluster.address.to_string();
     let server = format!("https://{host}:6443");
-    let nobody = KubeClient::new(Connector::new((host.as_str(), 6443), &authority, None).unwrap());
+    let nobody = KubeClient::new(Connector::new(host.as_str(), 6443, &authority, None).unwrap());
     let get = async |place: &str| {
         let path = format!("/api/v1/namespaces/kube-public/{place}");
         nobody.get::<Value>(&path).await

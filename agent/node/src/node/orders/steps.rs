@@ -140,7 +140,7 @@ impl Node {
         // A leader that only goes silent costs the others an election.
         if config.has_etcd_member() {
             let own = facts::look(config).node_ip;
-            match self.etcd.forfeit((own, &etcd_peer_url(own)), true).await {
+            match self.etcd.forfeit(own, &etcd_peer_url(own), true).await {
                 Ok(None) => {}
                 Ok(Some(next)) => (self.orders.tell)("etcd", format!("{next} leads now")),
                 Err(why) => {

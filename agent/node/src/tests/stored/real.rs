@@ -88,8 +88,12 @@ async fn a_control_plane_is_recovered_from_its_snapshot() {
     let folder = below(scratch.path(), "/var/lib/etcd");
     std::fs::create_dir_all(&folder).unwrap();
     let data = Data::at(folder);
-    let whom = ("cp1", "https://10.0.2.15:2380");
-    restore(&data.prepare(&order, &from, whom, &ledger).unwrap()).await;
+    restore(
+        &data
+            .prepare(&order, &from, "cp1", "https://10.0.2.15:2380", &ledger)
+            .unwrap(),
+    )
+    .await;
     data.settle(&order).unwrap();
     data.place(&order, &ledger).unwrap();
     data.finish(&order, &ledger).unwrap();

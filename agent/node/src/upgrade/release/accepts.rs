@@ -166,14 +166,15 @@ pub fn accepts() -> anyhow::Result<()> {
     let refused = refused(
         &text,
         own.as_ref(),
-        (ledger::pins(Path::new(paths::LEDGER)), image::own()),
+        ledger::pins(Path::new(paths::LEDGER)),
+        image::own(),
     );
     println!("{}", serde_json::to_string(&Answer { refused })?);
     Ok(())
 }
 
 /// `pins`, `runs`: what the machine keeps to, and the image that it runs now.
-fn refused(text: &[u8], own: Option<&Image>, (pins, runs): (Pins, Option<Image>)) -> Vec<String> {
+fn refused(text: &[u8], own: Option<&Image>, pins: Pins, runs: Option<Image>) -> Vec<String> {
     let config = match machine_config::read_stored(text) {
         Err(problems) => return problems.iter().map(ToString::to_string).collect(),
         Ok(bundle) => bundle.config,
@@ -182,7 +183,7 @@ fn refused(text: &[u8], own: Option<&Image>, (pins, runs): (Pins, Option<Image>)
     let pins = match runs.filter(|_| !pins.hold_kubernetes()) {
         Some(runs) => pins
             .clone()
-            .holding(&pins.run(config.clone(), &runs), (true, false)),
+            .holding(&pins.run(config.clone(), &runs), true, false),
         None => pins,
     };
     let misfit = own.and_then(|own| pins.misfit(&config, own));
@@ -228,16 +229,17 @@ mod tests {
     fn a_version_names_what_it_does_not_take() {
         let good = &crate::testing::cluster::cluster().control_plane;
         assert_eq!(
-            refused(good.as_bytes(), None, Default::default()),
+            refused(good.as_bytes(), None, Pins::default(), None),
             Vec::<String>::new()
         );
         let bad = good.replacen("machine:\n", "machine:\n  colour: green\n", 1);
-        let told = refused(bad.as_bytes(), None, Default::default());
+        let told = refused(bad.as_bytes(), None, Pins::default(), None);
         assert!(told.iter().any(|why| why.contains("colour")), "{told:?}");
         let other = refused(
             good.as_bytes(),
             Some(&"v1.36.1".parse::<KubernetesVersion>().unwrap().into()),
-            Default::default(),
+            Pins::default(),
+            None,
         );
         assert!(other.iter().any(|why| why.contains("v1.36.1")), "{other:?}");
     }

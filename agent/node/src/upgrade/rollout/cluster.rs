@@ -88,7 +88,8 @@ async fn state(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
     let fail = |why: String| format!("--wait-for '{gate}': {why}");
     let path = collection(
         client,
-        (&gate.resource, gate.group.as_deref()),
+        &gate.resource,
+        gate.group.as_deref(),
         gate.namespace.as_deref(),
     )
     .await;

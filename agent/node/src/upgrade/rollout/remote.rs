@@ -94,7 +94,7 @@ impl Machines {
             .ok_or("the document in force has no secrets")?;
         let name = if role.has_node() { name } else { &address };
         let link =
-            signer::connect_to(name, (&address, machined_proto::PORT), secrets, &self.own).await;
+            signer::connect_to(name, &address, machined_proto::PORT, secrets, &self.own).await;
         link.map(|link| link.channel).map_err(|e| format!("{e:#}"))
     }
 
@@ -193,7 +193,8 @@ impl Machines {
     pub async fn prepare(
         &self,
         machine: &Machine,
-        (kept, release): (&Kept, Release),
+        kept: &Kept,
+        release: Release,
         generation: u64,
     ) -> Answer {
         let prepared = async {

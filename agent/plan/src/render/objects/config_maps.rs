@@ -20,7 +20,8 @@ pub(super) fn kubeadm(config: &MachineConfig) -> Vec<Value> {
     objects.extend(reader(
         SYSTEM,
         "kubeadm:nodes-kubeadm-config",
-        ("configmaps", "kubeadm-config"),
+        "configmaps",
+        "kubeadm-config",
         &[group(JOINING_NODES), group(NODES)],
     ));
     objects
@@ -47,7 +48,8 @@ pub(super) fn kubelet(config: &MachineConfig) -> Vec<Value> {
     objects.extend(reader(
         SYSTEM,
         &role,
-        ("configmaps", &name),
+        "configmaps",
+        &name,
         &[group(NODES), group(JOINING_NODES)],
     ));
     objects

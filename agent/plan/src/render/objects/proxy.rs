@@ -26,7 +26,8 @@ pub(super) fn proxy(config: &MachineConfig) -> Vec<Value> {
     objects.extend(reader(
         SYSTEM,
         NAME,
-        ("configmaps", NAME),
+        "configmaps",
+        NAME,
         &[group(JOINING_NODES)],
     ));
     let configuration = configuration(config);

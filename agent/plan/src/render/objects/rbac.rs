@@ -70,13 +70,15 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
     objects.extend(reader(
         SYSTEM,
         "kubeadm:kubeadm-certs",
-        ("secrets", "kubeadm-certs"),
+        "secrets",
+        "kubeadm-certs",
         &joining,
     ));
     objects.extend(reader(
         PUBLIC,
         "kubeadm:bootstrap-signer-clusterinfo",
-        ("configmaps", "cluster-info"),
+        "configmaps",
+        "cluster-info",
         &[user("system:anonymous")],
     ));
     objects
@@ -86,7 +88,8 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
 pub(super) fn reader(
     namespace: &str,
     name: &str,
-    (resources, object): (&str, &str),
+    resources: &str,
+    object: &str,
     subjects: &[Value],
 ) -> [Value; 2] {
     let metadata = json!({ "name": name, "namespace": namespace });

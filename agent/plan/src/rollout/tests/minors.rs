@@ -29,11 +29,11 @@ fn is_raised(one: &Simulated) -> bool {
 #[test]
 fn two_minors_are_crossed_within_the_skew_policy_and_a_worker_that_was_off_follows() {
     for seed in 0..6 {
-        let mut machines = cluster(if seed % 2 == 0 {
-            (0, 3, 40)
+        let mut machines = if seed % 2 == 0 {
+            cluster(0, 3, 40)
         } else {
-            (3, 2, 40)
-        });
+            cluster(3, 2, 40)
+        };
         machines[0].cut_power(u64::MAX);
         let mut world = World::ordered(machines, raising(Some(37), Some(7)), seed);
         world.kills = 50;
@@ -65,7 +65,7 @@ fn two_minors_are_crossed_within_the_skew_policy_and_a_worker_that_was_off_follo
 #[test]
 fn a_site_that_loses_its_power_at_any_step_goes_on() {
     for moment in (0..2400).step_by(35) {
-        let mut world = World::ordered(cluster((0, 3, 2)), raising(Some(37), Some(7)), 0);
+        let mut world = World::ordered(cluster(0, 3, 2), raising(Some(37), Some(7)), 0);
         world.pass(moment);
         for one in &mut world.machines {
             one.cut_power(moment + 200 + one.pace);
@@ -81,7 +81,7 @@ fn a_site_that_loses_its_power_at_any_step_goes_on() {
 
 #[test]
 fn an_api_server_that_goes_back_stops_it_before_the_next() {
-    let mut world = World::ordered(cluster((0, 3, 1)), raising(Some(37), Some(7)), 0);
+    let mut world = World::ordered(cluster(0, 3, 1), raising(Some(37), Some(7)), 0);
     world.machine("cp2").sick = Some(Sickness::ApiServer);
     world.until_it_is(Phase::Stopped);
     world.pass(600);
@@ -101,7 +101,7 @@ fn an_api_server_that_goes_back_stops_it_before_the_next() {
 
 #[test]
 fn a_release_alone_raises_nothing_and_says_what_it_could() {
-    let mut world = World::ordered(cluster((0, 3, 1)), raising(None, None), 0);
+    let mut world = World::ordered(cluster(0, 3, 1), raising(None, None), 0);
     world.until_it_is(Phase::Done);
     assert_eq!(world.machine("cp1").minor(Part::Etcd), Some(6));
     assert!(
@@ -115,7 +115,7 @@ fn a_release_alone_raises_nothing_and_says_what_it_could() {
 
 #[test]
 fn a_minor_that_is_not_there_or_behind_is_refused() {
-    let machines = cluster((0, 3, 1));
+    let machines = cluster(0, 3, 1);
     let without_release = Order {
         version: old(),
         digest: String::new(),
@@ -172,7 +172,7 @@ fn a_record_of_format_2_is_read_for_ever() {
 
 #[test]
 fn two_members_of_etcd_are_refused_at_once() {
-    let refused = begin(&cluster((0, 2, 1)), raising(None, None), None).unwrap_err();
+    let refused = begin(&cluster(0, 2, 1), raising(None, None), None).unwrap_err();
     assert_eq!(
         refused,
         ["cp1 and cp2 are all members that etcd has, and it can spare neither: add a third"]

@@ -55,7 +55,7 @@ pub(super) fn order(options: Options) -> Order {
     }
 }
 
-pub(super) fn cluster((etcd, control_planes, workers): (u64, u64, u64)) -> Vec<Simulated> {
+pub(super) fn cluster(etcd: u64, control_planes: u64, workers: u64) -> Vec<Simulated> {
     let roles = [
         ("w", Role::Worker, workers),
         ("cp", Role::ControlPlane, control_planes),
@@ -102,7 +102,7 @@ pub(super) fn begin(
             one.ask(u64::MAX - 1).map(|report| (report, Vec::new())),
         )
     });
-    Rollout::begin(order, "cp1", before, (&listing(machines), &asked.collect()))
+    Rollout::begin(order, "cp1", before, &listing(machines), &asked.collect())
 }
 
 impl World {

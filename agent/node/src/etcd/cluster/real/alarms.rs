@@ -88,7 +88,7 @@ async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
     let mut etcd = cluster.look(&at).await;
     assert!(told(&mut etcd).db_bytes < QUOTA / 8);
     assert_eq!(etcd.disarm_refused(member.id, NOSPACE), None);
-    cluster.disarm(&at, (member.id, NOSPACE)).await.unwrap();
+    cluster.disarm(&at, member.id, NOSPACE).await.unwrap();
     assert!(machines.takes("small") && !cluster.look(&at).await.is_full());
 
     // By itself.
@@ -109,7 +109,7 @@ async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
     let etcd = cluster.look(&at).await;
     assert_eq!(etcd.members[0].alarms, ["CORRUPT"]);
     assert!(!machines.takes("small") && cluster.ask(&at).await.members.seen().is_some());
-    cluster.disarm(&at, (member.id, "CORRUPT")).await.unwrap();
+    cluster.disarm(&at, member.id, "CORRUPT").await.unwrap();
     assert!(!cluster.is_alarmed(own).await);
     // About all members: for a person to judge.
     cluster.raised(own, NOBODY, AlarmType::Corrupt).await;

@@ -254,8 +254,9 @@ impl EtcdMachine {
     ) -> Result<(), NodeError> {
         let at = self.at(desired);
         if let Action::RestoreEtcd { order, .. } | Action::PlaceEtcd { order } = action {
-            let order = (order.as_str(), &self.ledger);
-            self.cluster.may_recover(&self.others(), order).await?;
+            self.cluster
+                .may_recover(&self.others(), order.as_str(), &self.ledger)
+                .await?;
         }
         match action {
             Action::WriteFile { file } => {
@@ -266,20 +267,20 @@ impl EtcdMachine {
                 })
             }
             Action::JoinEtcd { name, peer_url } => {
-                self.cluster.join(&at, (name, peer_url), &self.ledger).await
+                self.cluster.join(&at, name, peer_url, &self.ledger).await
             }
-            Action::PromoteMember { id, name } => self.cluster.promote(&at, (*id, name)).await,
+            Action::PromoteMember { id, name } => self.cluster.promote(&at, *id, name).await,
             Action::UpdateMember { id, name, peer_url } => {
                 let at = self.anywhere();
-                self.cluster.update(&at, (*id, name), peer_url).await
+                self.cluster.update(&at, *id, name, peer_url).await
             }
             Action::ForfeitLeadership { .. } => {
                 let forfeited = self
                     .cluster
-                    .forfeit((self.address(), &desired.etcd.peer_url), true);
+                    .forfeit(self.address(), &desired.etcd.peer_url, true);
                 forfeited.await.map(drop).map_err(|why| panic!("{why}"))
             }
-            Action::RemoveMember { id, name, .. } => self.cluster.remove(&at, (*id, name)).await,
+            Action::RemoveMember { id, name, .. } => self.cluster.remove(&at, *id, name).await,
             Action::AcquireLock {
                 maintenance_lock,
                 over,
@@ -297,19 +298,24 @@ impl EtcdMachine {
                 done.map_err(|why| panic!("{why}"))
             }
             Action::DisarmAlarm { id, alarm, .. } => {
-                let disarmed = self.cluster.disarm(&at, (*id, alarm)).await;
+                let disarmed = self.cluster.disarm(&at, *id, alarm).await;
                 disarmed.map_err(|why| panic!("{why}"))
             }
             Action::RemoveFile { path } => files::remove(&self.path(path)),
-            Action::LeaveEtcd { id, name } => self.cluster.remove(&at, (*id, name)).await,
+            Action::LeaveEtcd { id, name } => self.cluster.remove(&at, *id, name).await,
             Action::RestoreEtcd {
                 order,
                 from,
                 name,
                 peer_url,
             } => {
-                let as_whom = (name.as_str(), peer_url.as_str());
-                let told = self.data.prepare(order, from, as_whom, &self.ledger)?;
+                let told = self.data.prepare(
+                    order,
+                    from,
+                    name.as_str(),
+                    peer_url.as_str(),
+                    &self.ledger,
+                )?;
                 restore(&told).await;
                 self.data.settle(order)
             }

@@ -115,7 +115,7 @@ impl EtcdMachine {
     async fn is_out(&self, other: &Self) -> Action {
         for (id, _) in self.seen_by(other).await {
             let at = [other.address()].into();
-            other.cluster.remove(&at, (id, "cp2")).await.unwrap();
+            other.cluster.remove(&at, id, "cp2").await.unwrap();
         }
         self.ledger.forget_membership().unwrap();
         let next = self.next().await.unwrap();
@@ -358,14 +358,14 @@ async fn leave(machines: &mut Machines, one: &EtcdMachine, two: &std::sync::Arc<
     let at = BTreeSet::from([one.address(), two.address()]);
     for round in 0..2 {
         let url = two.desired().etcd.peer_url;
-        let _ = two.cluster.forfeit((two.address(), &url), true).await;
+        let _ = two.cluster.forfeit(two.address(), &url, true).await;
         if round == 0 {
             // Its leadership is handed over, and nothing more.
             let again = async |_: &mut Machines| two.next().await.as_ref() == Some(&action);
             machines.until("it is planned again", again).await;
         }
         let left = async |_: &mut Machines| {
-            let asked = two.cluster.remove(&at, (*id, name)).await;
+            let asked = two.cluster.remove(&at, *id, name).await;
             asked.is_ok()
         };
         machines.until("it is taken out", left).await;

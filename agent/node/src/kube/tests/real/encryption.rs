@@ -26,9 +26,8 @@ async fn secrets_are_read_at_every_step_from_one_key_to_the_next() {
             let at = std::collections::BTreeSet::from([cluster.address]);
             let left = keys.following().unwrap().1;
             let unread = async || {
-                let secrets = (&at, "/registry/secrets/");
                 EtcdClient::new(&pki)
-                    .secrets_unread_by(&left, secrets)
+                    .secrets_unread_by(&left, &at, "/registry/secrets/")
                     .await
             };
             let old = ["default/of-step-0", "default/of-step-1"];

@@ -53,7 +53,7 @@ async fn listed(client: &KubeClient) -> Rollout {
         except: Vec::new(),
         retry: false,
     };
-    let rollout = Rollout::begin(order, "cp1", None, (&list().await, &BTreeMap::new())).unwrap();
+    let rollout = Rollout::begin(order, "cp1", None, &list().await, &BTreeMap::new()).unwrap();
     let machines: Vec<_> = rollout
         .machines
         .iter()
