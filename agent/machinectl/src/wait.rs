@@ -6,6 +6,7 @@ mod progress;
 use std::time::Duration;
 
 use machine_config::Role;
+use machine_plan::api_states::StageVerdict;
 use machine_plan::stable_text::WAITING_FOR_BOOTSTRAP;
 use machined_proto::v1::{Condition, Stage, StatusRequest, StatusResponse, VersionRequest};
 
@@ -124,7 +125,12 @@ fn waiting_for(status: Option<&StatusResponse>) -> String {
     let Some(status) = status else {
         return "the machine API".to_owned();
     };
-    let pending = |stage: &&Stage| !matches!(stage.verdict.as_str(), "settled" | "held");
+    let pending = |stage: &&Stage| {
+        !matches!(
+            StageVerdict::parse(&stage.verdict),
+            Some(StageVerdict::Settled | StageVerdict::Held)
+        )
+    };
     let describe = |stage: &Stage| match stage.message.as_str() {
         "" => format!("stage {}", stage.name),
         message => format!("stage {} ({message})", stage.name),
@@ -234,10 +240,17 @@ fn needs_bootstrap(status: &StatusResponse) -> bool {
     }
     let waits = |stage: &Stage| match stage.cause.as_str() {
         // Older agents report no cause.
-        "" => stage.verdict == "blocked" && stage.message.contains(WAITING_FOR_BOOTSTRAP),
+        "" => {
+            stage.verdict == StageVerdict::Blocked && stage.message.contains(WAITING_FOR_BOOTSTRAP)
+        }
         cause => cause == "needs-bootstrap",
     };
-    let behind = |stage: &Stage| matches!(stage.verdict.as_str(), "settled" | "held");
+    let behind = |stage: &Stage| {
+        matches!(
+            StageVerdict::parse(&stage.verdict),
+            Some(StageVerdict::Settled | StageVerdict::Held)
+        )
+    };
     let stages = &status.stages;
     stages.iter().any(waits) && stages.iter().all(|stage| behind(stage) || waits(stage))
 }
@@ -250,7 +263,7 @@ fn too_long(target: &Target, timeout: Duration, last: Option<StatusResponse>) ->
             for stage in status
                 .stages
                 .iter()
-                .filter(|stage| stage.verdict != "settled")
+                .filter(|stage| stage.verdict != StageVerdict::Settled)
             {
                 message.push_str(&format!(
                     "\n  {}: {} {}",

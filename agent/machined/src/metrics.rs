@@ -300,7 +300,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
 fn of_rollout(rollout: &Rollout) -> [Metric; 2] {
     let labels = vec![
         ("version", rollout.version.to_string()),
-        ("state", rollout.phase.word().to_owned()),
+        ("state", rollout.phase.as_str().to_owned()),
     ];
     let machines = State::WORDS.map(|word| {
         let count = rollout

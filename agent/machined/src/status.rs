@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use machine_node::conditions::{Condition, Source};
 use machine_node::time::now_ms;
+pub use machine_plan::api_states::StageVerdict;
 use machine_plan::desired::Desired;
 use machine_plan::observed::Observed;
 use machine_plan::rollout::Rollout;
@@ -14,30 +15,6 @@ use tokio::sync::{broadcast, watch};
 
 /// Events kept for replay.
 const KEPT: usize = 512;
-
-/// The result of a stage in one reconcile pass, from the best to the worst.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StageVerdict {
-    #[default]
-    Settled,
-    Held,
-    Acting,
-    Blocked,
-    Failed,
-}
-
-impl StageVerdict {
-    /// The name in the API and in metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Settled => "settled",
-            Self::Held => "held",
-            Self::Acting => "acting",
-            Self::Blocked => "blocked",
-            Self::Failed => "failed",
-        }
-    }
-}
 
 /// A stage as shown.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 
 pub mod action;
 pub mod address;
+pub mod api_states;
 pub mod backup;
 pub mod desired;
 pub mod digest;

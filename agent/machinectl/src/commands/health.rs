@@ -1,5 +1,7 @@
 //! `health`: everything that is wrong, not only the first thing.
 
+use machine_plan::api_states::StageVerdict;
+use machine_plan::rollout::Phase;
 use std::fmt;
 
 use machined_proto::v1::{
@@ -180,7 +182,7 @@ fn of_machine(outcome: &Outcome<Heard>, said: &str) -> Vec<Finding> {
     findings.extend(of_stages(node, said, &heard.status));
     findings.extend(of_services(node, said, &heard.services));
     // The stage that waits for it says why.
-    let told = |stage: &Stage| stage.name == READY && stage.verdict == "blocked";
+    let told = |stage: &Stage| stage.name == READY && stage.verdict == StageVerdict::Blocked;
     let told = heard.status.stages.iter().any(told);
     if wait::is_node(&heard.status) && !heard.status.node_ready && !told {
         let finding = Finding::new(node, "node", "Kubernetes does not say that it is Ready");
@@ -207,16 +209,20 @@ fn of_conditions(node: &str, status: &StatusResponse) -> Vec<Finding> {
 
 fn of_stages(node: &str, said: &str, status: &StatusResponse) -> Vec<Finding> {
     // Held stages wait for one that is listed itself.
-    let open = status
-        .stages
-        .iter()
-        .filter(|stage| !matches!(stage.verdict.as_str(), "settled" | "held"));
+    let open = status.stages.iter().filter(|stage| {
+        !matches!(
+            StageVerdict::parse(&stage.verdict),
+            Some(StageVerdict::Settled | StageVerdict::Held)
+        )
+    });
     let findings = open.map(|stage| {
         // The machine itself says what to do, where somebody has to.
         let (message, told) = output::cause_and_next(&stage.message, &stage.next_step);
-        let next = match (told.is_empty(), stage.verdict.as_str()) {
+        let next = match (told.is_empty(), StageVerdict::parse(&stage.verdict)) {
             (false, _) => told,
-            (true, "acting") => command!("wait: machinectl status --wait -n {}", said),
+            (true, Some(StageVerdict::Acting)) => {
+                command!("wait: machinectl status --wait -n {}", said)
+            }
             (true, _) if stage.name == READY => {
                 command!("machinectl logs kubelet --tail 50 -n {}", said)
             }
@@ -247,12 +253,12 @@ fn of_cluster(outcomes: &[Outcome<Heard>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let heard: Vec<_> = fleet::good(outcomes).collect();
     let rollout = shown::latest(heard.iter().map(|(_, heard)| &heard.status));
-    if let Some(stopped) = rollout.filter(|rollout| rollout.state == "stopped") {
+    if let Some(stopped) = rollout.filter(|rollout| rollout.state == Phase::Stopped) {
         let finding = Finding::new("(cluster)", "rollout", shown::line(stopped));
         findings.push(finding.next(&stopped.next_step));
     }
-    let alike = match rollout.map(|rollout| rollout.state.as_str()) {
-        None | Some("done" | "aborted") => "bring all nodes to the same version",
+    let alike = match rollout.map(|rollout| Phase::parse(&rollout.state)) {
+        None | Some(Some(Phase::Done | Phase::Aborted)) => "bring all nodes to the same version",
         Some(_) => "a rollout is open: machinectl rollout status",
     };
     let mut differ = |what: &str, of: &dyn Fn(&VersionResponse) -> String| {

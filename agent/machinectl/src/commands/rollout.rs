@@ -2,6 +2,7 @@
 
 pub(crate) mod shown;
 
+use machine_plan::rollout::Phase;
 use std::time::Duration;
 
 use machine_config::Role;
@@ -82,7 +83,7 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
         rollout
     };
     output::show(format, &shown::shape(&rollout), || shown::whole(&rollout))?;
-    if follow.wait && rollout.state != "done" {
+    if follow.wait && rollout.state != Phase::Done {
         Err(Failure::failed(format!(
             "the rollout of {} is {}: {}",
             rollout.version, rollout.state, rollout.message
@@ -176,8 +177,10 @@ impl Cluster {
         }
         let followed = async {
             while !matches!(
-                rollout.state.as_str(),
-                "done" | "aborted" | "stopped" | "paused" | "waiting"
+                Phase::parse(&rollout.state),
+                Some(
+                    Phase::Done | Phase::Aborted | Phase::Stopped | Phase::Paused | Phase::Waiting
+                )
             ) {
                 tokio::time::sleep(POLL).await;
                 match self.last().await {
@@ -199,7 +202,7 @@ impl Cluster {
                     "state",
                     &shown::said(
                         &rollout.state,
-                        if rollout.state == "running" {
+                        if rollout.state == Phase::Running {
                             ""
                         } else {
                             &rollout.message

@@ -1,5 +1,6 @@
 //! `status`.
 
+use machine_plan::api_states::{StageVerdict, UpgradeState};
 use machined_proto::v1::{StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 
@@ -36,7 +37,10 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
     }
     let header = ["NODE", "ROLE", "GENERATION", "IN EFFECT", "READY", "NOTE"];
     let rows = fleet::good(outcomes).map(|(node, status)| {
-        let trying = status.system.as_ref().filter(|one| one.state == "trying");
+        let trying = status
+            .system
+            .as_ref()
+            .filter(|one| one.state == UpgradeState::Trying);
         let note = match (status.going_down.as_str(), status.revert_at_ms) {
             ("", 0) if trying.is_some() => {
                 let (tried, why) = trying.map_or(("", ""), |one| (&one.tried, &one.message));
@@ -72,7 +76,7 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
         let open = status
             .stages
             .iter()
-            .filter(|stage| stage.verdict != "settled");
+            .filter(|stage| stage.verdict != StageVerdict::Settled);
         for stage in open {
             let (cause, next) = output::cause_and_next(&stage.message, &stage.next_step);
             text.push_str(&format!(

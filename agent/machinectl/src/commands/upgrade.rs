@@ -3,6 +3,7 @@
 pub(super) mod file;
 pub(super) mod rollback;
 
+use machine_plan::api_states::UpgradeState;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -315,10 +316,10 @@ async fn proven(
                 why => format!("{} {}: {why}", system.running, system.state),
             };
             progress.tell("version", &state);
-            match system.state.as_str() {
-                "kept" if system.running == version => return Ok(()),
+            match UpgradeState::parse(&system.state) {
+                Some(UpgradeState::Kept) if system.running == version => return Ok(()),
                 // The agent reports this state before it reboots, while it still runs the failed version.
-                "went-back" if system.running != version => {
+                Some(UpgradeState::RolledBack) if system.running != version => {
                     let message = format!(
                         "{target}: went back to version {}: {}",
                         system.running, system.message

@@ -1,5 +1,6 @@
 //! What the dashboard shows, and what keys and answers do to it. Nothing here draws, asks or waits.
 
+use machine_config::Role;
 use std::collections::VecDeque;
 use std::time::Instant;
 
@@ -164,7 +165,8 @@ impl Dashboard {
         let knows = |at: &usize| {
             let machine = &self.machines[*at];
             let status = machine.status.as_ref();
-            machine.silent.is_none() && status.is_some_and(|status| status.role != "worker")
+            machine.silent.is_none()
+                && status.is_some_and(|status| status.role != Role::Worker.as_str())
         };
         let chosen = Some(self.chosen).filter(|at| *at < self.machines.len());
         chosen.into_iter().chain(0..self.machines.len()).find(knows)

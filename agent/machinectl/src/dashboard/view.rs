@@ -3,6 +3,7 @@
 mod detail;
 mod machines;
 
+use machine_plan::rollout::Phase;
 use std::time::Instant;
 
 use ratatui::Frame;
@@ -95,7 +96,7 @@ fn heading(dashboard: &Dashboard, look: Look) -> Line<'static> {
     }
     let heard = machines.iter().filter(|m| m.silent.is_none());
     if let Some(rollout) = latest_rollout(heard.filter_map(|m| m.status.as_ref())) {
-        let style = if rollout.state == "stopped" {
+        let style = if rollout.state == Phase::Stopped {
             look.bad()
         } else {
             look.waits()

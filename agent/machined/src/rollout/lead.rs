@@ -239,7 +239,7 @@ fn tell(rollouts: &Rollouts, before: &Rollout, now: &Rollout) {
     if now.phase != before.phase {
         rollouts
             .board
-            .emit("upgrade", "rollout", said(now.phase.word(), &now.message));
+            .emit("upgrade", "rollout", said(now.phase.as_str(), &now.message));
     }
     rollouts.board.set_rollout(Some(now.clone()));
 }

@@ -48,7 +48,7 @@ impl Rollout {
             phase => Some(format!(
                 "the rollout of {} is {}: wait for it, or end it with machinectl rollout abort",
                 self.version,
-                phase.word()
+                phase.as_str()
             )),
         }
     }

@@ -167,20 +167,6 @@ pub(super) struct Spent {
 }
 
 impl Phase {
-    /// Its word in status and metrics.
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Held => "held",
-            Self::OutsideHours => "outside-hours",
-            Self::Waiting => "waiting",
-            Self::Paused => "paused",
-            Self::Stopped => "stopped",
-            Self::Aborted => "aborted",
-            Self::Done => "done",
-        }
-    }
-
     /// Whether it goes on without a person.
     pub const fn goes_on(self) -> bool {
         matches!(

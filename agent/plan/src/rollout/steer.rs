@@ -28,7 +28,7 @@ impl Rollout {
                 return Err(format!(
                     "the rollout of {} is {}: machinectl rollout start begins another",
                     self.version,
-                    self.phase.word()
+                    self.phase.as_str()
                 ));
             }
             (Steer::Abort, _) => (Phase::Aborted, format!("by {by}")),

@@ -347,7 +347,8 @@ fn gates_hours_and_a_missing_control_plane_hold_it_for_as_long_as_they_last() {
         hours,
         ..Options::default()
     });
-    let stands = |world: &World| format!("{}: {}", world.record.phase.word(), world.record.message);
+    let stands =
+        |world: &World| format!("{}: {}", world.record.phase.as_str(), world.record.message);
     world.gates = Err("volumes/a: .a is \"c\"".to_owned());
     world.pass(86_400);
     assert_eq!(

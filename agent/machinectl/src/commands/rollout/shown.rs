@@ -1,6 +1,7 @@
 //! A rollout, for people and for programs.
 
 use machine_plan::rollout::Hours;
+use machine_plan::rollout::Phase;
 use machined_proto::v1::{Rollout, StatusResponse};
 use serde_json::{Value, json};
 
@@ -91,7 +92,10 @@ pub(super) fn whole(rollout: &Rollout) -> String {
         rollout.by,
         time::shown(rollout.ordered_ms)
     );
-    if !matches!(rollout.state.as_str(), "done" | "aborted") {
+    if !matches!(
+        Phase::parse(&rollout.state),
+        Some(Phase::Done | Phase::Aborted)
+    ) {
         text += &format!(
             "; {} leads it, and last looked at {}",
             rollout.leader,

@@ -1,5 +1,6 @@
 //! What kubectl tells of the cluster, where there is one that answers.
 
+use machine_config::Role;
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
@@ -71,7 +72,7 @@ pub(super) struct ClusterFindings {
 pub(super) async fn ask(session: &Session, machines: &[Outcome<Heard>]) -> ClusterFindings {
     let mut told = ClusterFindings::default();
     let mut none = |why: &str| told.missing.push(("all of it".to_owned(), why.to_owned()));
-    let can = |heard: &Heard| heard.version.role == "controlplane";
+    let can = |heard: &Heard| heard.version.role == Role::ControlPlane.as_str();
     let mut machines = machines.iter();
     let Some(control_plane) = machines.find(|machine| machine.result.as_ref().is_ok_and(can))
     else {

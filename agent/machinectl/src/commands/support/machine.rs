@@ -1,5 +1,6 @@
 //! What one machine tells of itself. Each question has a deadline, and one without an answer costs no other.
 
+use machine_config::Role;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -163,7 +164,7 @@ async fn questions<'a>(
     });
     if !heard
         .as_ref()
-        .is_ok_and(|heard| heard.version.role == "worker")
+        .is_ok_and(|heard| heard.version.role == Role::Worker.as_str())
     {
         all.add(Reader, "etcd.yaml", async move {
             let mut machine = link.machine();

@@ -1,5 +1,6 @@
 //! `rollback`: boots the version that each machine ran before its current one.
 
+use machine_plan::api_states::UpgradeState;
 use std::collections::BTreeMap;
 
 use machined_proto::v1::{CheckRollbackRequest, CheckRollbackResponse, SystemVersions};
@@ -153,7 +154,7 @@ fn check_for_older_agent(system: &SystemVersions) -> CheckRollbackResponse {
     let mut check = CheckRollbackResponse::default();
     if other.is_empty() {
         check.unavailable = format!("there is no other version beside {running}");
-    } else if system.state == "went-back" && tried == other {
+    } else if system.state == UpgradeState::RolledBack && tried == other {
         check.unavailable = format!("version {other} failed on this machine: {}", system.message);
     } else if tried == running && is_older(other, running) {
         check.version.clone_from(other);

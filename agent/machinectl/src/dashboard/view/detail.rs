@@ -1,5 +1,6 @@
 //! The lower half: what the chosen machine says of itself.
 
+use machine_plan::api_states::StageVerdict;
 use machined_proto::v1::{EtcdStatusResponse, StatusResponse};
 use ratatui::Frame;
 use ratatui::layout::Rect;
@@ -72,12 +73,13 @@ fn stages(status: &StatusResponse, look: Look) -> Vec<Line<'static>> {
     let (settled, open): (Vec<_>, Vec<_>) = status
         .stages
         .iter()
-        .partition(|stage| stage.verdict == "settled");
+        .partition(|stage| stage.verdict == StageVerdict::Settled);
     let longest = open.iter().map(|stage| stage.name.len()).max().unwrap_or(0);
     for stage in open {
-        let style = match stage.verdict.as_str() {
-            "failed" => look.bad(),
-            _ => look.waits(),
+        let style = if stage.verdict == StageVerdict::Failed {
+            look.bad()
+        } else {
+            look.waits()
         };
         lines.push(Line::from(vec![
             Span::raw(format!("{:longest$}  ", stage.name)),

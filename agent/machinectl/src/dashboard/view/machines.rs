@@ -1,5 +1,6 @@
 //! The upper half: a line for each machine.
 
+use machine_plan::api_states::StageVerdict;
 use std::time::Instant;
 
 use machined_proto::v1::StatusResponse;
@@ -94,10 +95,16 @@ fn note(status: &StatusResponse, look: Look) -> (String, Style) {
         let what = format!("{} {}", condition.name, condition.object);
         return (format!("{}{more}", what.trim_end()), look.bad());
     }
-    let open = |verdict: &str| status.stages.iter().find(|stage| stage.verdict == verdict);
-    let first = ["failed", "blocked", "acting"].into_iter().find_map(open);
+    let open = |verdict: StageVerdict| status.stages.iter().find(|stage| stage.verdict == verdict);
+    let first = [
+        StageVerdict::Failed,
+        StageVerdict::Blocked,
+        StageVerdict::Acting,
+    ]
+    .into_iter()
+    .find_map(open);
     if let Some(stage) = first {
-        let style = if stage.verdict == "failed" {
+        let style = if stage.verdict == StageVerdict::Failed {
             look.bad()
         } else {
             look.waits()

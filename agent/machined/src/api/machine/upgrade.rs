@@ -4,6 +4,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use machine_node::upgrade::release::{self, System};
 use machine_pki::{PublicKeys, Signed};
+use machine_plan::api_states::UpgradeState;
 use machine_plan::machine_order::MachineVerb;
 use machine_plan::minors::Has;
 use machine_plan::release::{Here, Manifest, Version, refusals};
@@ -326,9 +327,9 @@ pub(super) fn versions(system: &System) -> v1::SystemVersions {
     let outcome = trial.and_then(|trial| trial.outcome.as_ref());
     let state = match (trial, outcome) {
         (None, _) => "",
-        (_, None) => "trying",
-        (_, Some(outcome)) if outcome.kept => "kept",
-        _ => "went-back",
+        (_, None) => UpgradeState::Trying.as_str(),
+        (_, Some(outcome)) if outcome.kept => UpgradeState::Kept.as_str(),
+        _ => UpgradeState::RolledBack.as_str(),
     };
     let text = |version: Option<Version>| {
         version

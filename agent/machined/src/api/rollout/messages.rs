@@ -60,7 +60,7 @@ pub(in crate::api) fn summary(rollout: &Rollout) -> v1::Rollout {
         step: count((at + 1).min(steps.len())),
         steps,
         version: rollout.version.to_string(),
-        state: rollout.phase.word().to_owned(),
+        state: rollout.phase.as_str().to_owned(),
         message: rollout.message.clone(),
         next_step: rollout.next_step(),
         by: rollout.by.clone(),

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use machine_config::{MachineIdentity, Role};
 use machine_pki::leaf::Lifetime;
 use machine_pki::{AuthorityKind, LeafRequest, Usage};
+use machine_plan::api_states::{StageVerdict, UpgradeState};
 use machine_plan::digest::digest;
 use machine_plan::release::Version;
 use machine_plan::rollout::{
@@ -388,10 +389,10 @@ fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
         .system
         .ok_or("its system cannot be upgraded in place")?;
     let stage = |stage: Stage| status.stages.iter().find(|one| one.name == stage.word());
-    let unsettled = |one: &&v1::Stage| one.verdict != "settled";
+    let unsettled = |one: &&v1::Stage| one.verdict != StageVerdict::Settled;
     let mut lacks = NEEDED.into_iter().filter_map(stage).find(unsettled);
     // What holds it says why.
-    if lacks.is_some_and(|one| one.verdict == "held") {
+    if lacks.is_some_and(|one| one.verdict == StageVerdict::Held) {
         lacks = status.stages.iter().find(unsettled);
     }
     Ok(Report {
@@ -399,9 +400,11 @@ fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
         generation: status.generation,
         running: system.running.parse()?,
         other: system.other.parse().ok(),
-        trial: match (system.state.as_str(), system.tried.parse()) {
-            ("trying", _) => Trial::Trying(system.message),
-            ("went-back", Ok(version)) => Trial::WentBack(version, system.message),
+        trial: match (UpgradeState::parse(&system.state), system.tried.parse()) {
+            (Some(UpgradeState::Trying), _) => Trial::Trying(system.message),
+            (Some(UpgradeState::RolledBack), Ok(version)) => {
+                Trial::WentBack(version, system.message)
+            }
             _ => Trial::Over,
         },
         order: status.order.map(|order| Open {

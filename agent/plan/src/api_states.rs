@@ -1,0 +1,84 @@
+//! States that the machine API sends as strings. The agent and its clients use these enums, so that the compiler checks each name.
+//!
+//! A later agent may send a state that is unknown here. Such a string equals no variant, and `parse` returns `None`.
+
+use crate::rollout::Phase;
+
+/// The result of a stage in one reconcile pass, from the best to the worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StageVerdict {
+    /// There is nothing to do.
+    #[default]
+    Settled,
+    /// The stage waits for another stage.
+    Held,
+    /// The stage has carried out actions.
+    Acting,
+    /// The stage waits for something outside the agent.
+    Blocked,
+    /// An action failed, and will be retried.
+    Failed,
+}
+
+/// The result of a machine's last OS upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UpgradeState {
+    /// The new version has not passed its health checks yet.
+    Trying,
+    /// The new version passed its health checks.
+    Kept,
+    /// The new version failed. The machine has rolled back, or is about to.
+    RolledBack,
+}
+
+macro_rules! api_names {
+    ($state:ident { $($variant:ident = $name:literal),+ }) => {
+        impl $state {
+            /// The name in the API, in `-o json` and in metrics.
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)+
+                }
+            }
+
+            /// The state with this name.
+            pub fn parse(name: &str) -> Option<Self> {
+                match name {
+                    $($name => Some(Self::$variant),)+
+                    _ => None,
+                }
+            }
+        }
+
+        impl PartialEq<$state> for String {
+            fn eq(&self, state: &$state) -> bool {
+                self == state.as_str()
+            }
+        }
+    };
+}
+
+api_names!(StageVerdict {
+    Settled = "settled",
+    Held = "held",
+    Acting = "acting",
+    Blocked = "blocked",
+    Failed = "failed"
+});
+
+api_names!(UpgradeState {
+    Trying = "trying",
+    Kept = "kept",
+    RolledBack = "went-back"
+});
+
+api_names!(Phase {
+    Running = "running",
+    Held = "held",
+    OutsideHours = "outside-hours",
+    Waiting = "waiting",
+    Paused = "paused",
+    Stopped = "stopped",
+    Aborted = "aborted",
+    Done = "done"
+});
