@@ -6,6 +6,7 @@ pub mod action;
 pub mod address;
 pub mod api_states;
 pub mod backup;
+pub mod config_change;
 pub mod desired;
 pub mod digest;
 pub mod disks;

@@ -1,10 +1,12 @@
 //! Releases of this system: their versions, what a release file says of itself, and what speaks against one on a machine.
 
+mod inactive_slot;
 mod manifest;
 mod refusals;
 mod rollback;
 mod version;
 
+pub use inactive_slot::{BootPreflight, BootRefusal};
 pub use manifest::{FORMAT, Manifest, Part, Partition, Place, Start};
 pub use refusals::{Here, no_room, refusals};
 pub use rollback::{LastTrial, Slots};

@@ -1,8 +1,10 @@
 //! Config calls: apply, confirm, get, history, rollback. No policy of the domain lives here.
 
 mod forgotten;
-mod same;
 
+use machine_plan::config_change::{
+    same_authorities, same_etcd, same_keys, same_kubernetes, same_machine,
+};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -14,7 +16,6 @@ use tonic::Status;
 
 use super::{NodeControl, convert, document};
 use forgotten::no_key_that_is_needed;
-use same::{same_authorities, same_etcd, same_keys, same_kubernetes, same_machine};
 
 /// Seconds of a try that names none, and at most.
 const TRY: (u32, u32) = (300, 86_400);
@@ -94,17 +95,24 @@ fn accept(
     if let Some(current) = &current {
         keep_secrets(current, &mut new)?;
         still_reachable(current, &new.bundle)?;
-        same_machine(&current.bundle, &new.bundle)?;
-        same_authorities(&current.bundle, &new.bundle)?;
+        same_machine(&current.bundle, &new.bundle).map_err(convert::config_conflict)?;
+        same_authorities(&current.bundle, &new.bundle).map_err(convert::config_conflict)?;
         if new.mode != Mode::Staged {
             document::fits_image(ledger.misfit(&new.bundle.config))?;
         }
         let tried = matches!(new.mode, Mode::Try { .. });
-        same_keys(&current.bundle, &new.bundle, tried)?;
+        same_keys(&current.bundle, &new.bundle, tried).map_err(convert::config_conflict)?;
         let mut runs = new.bundle.clone();
         runs.config = ledger.as_run(runs.config);
-        same_etcd(&current.bundle, &runs, tried)?;
-        same_kubernetes(ledger, &current.bundle.config, &runs.config, &new.text)?;
+        same_etcd(&current.bundle, &runs, tried).map_err(convert::config_conflict)?;
+        same_kubernetes(
+            &ledger.pins(),
+            ledger.image(),
+            &current.bundle.config,
+            &runs.config,
+            &new.text,
+        )
+        .map_err(convert::config_conflict)?;
     }
     let diff = diff(current.as_deref(), &new);
     let changed = current.as_ref().is_none_or(|c| c.text.expose() != new.text);
@@ -287,17 +295,19 @@ pub(super) fn rollback(
         .get(request.generation)
         .map_err(|e| convert::ledger(&e))?;
     if let Some(current) = ledger.current() {
-        same_machine(&current.bundle, &old.bundle)?;
-        same_authorities(&current.bundle, &old.bundle)?;
-        same_keys(&current.bundle, &old.bundle, false)?;
-        same_etcd(&current.bundle, &old.bundle, false)?;
+        same_machine(&current.bundle, &old.bundle).map_err(convert::config_conflict)?;
+        same_authorities(&current.bundle, &old.bundle).map_err(convert::config_conflict)?;
+        same_keys(&current.bundle, &old.bundle, false).map_err(convert::config_conflict)?;
+        same_etcd(&current.bundle, &old.bundle, false).map_err(convert::config_conflict)?;
         document::fits_image(ledger.misfit(&old.bundle.config))?;
         same_kubernetes(
-            ledger,
+            &ledger.pins(),
+            ledger.image(),
             &current.bundle.config,
             &old.bundle.config,
             old.text.expose(),
-        )?;
+        )
+        .map_err(convert::config_conflict)?;
     }
     let expected = (request.expected_generation > 0).then_some(request.expected_generation);
     ledger

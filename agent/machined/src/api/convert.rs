@@ -79,6 +79,11 @@ pub fn conflict(path: &str, message: String, hint: &str) -> Status {
     Status::with_details(Code::FailedPrecondition, message, details.into())
 }
 
+/// A config change that the planner refuses.
+pub fn config_conflict(refused: machine_plan::config_change::Conflict) -> Status {
+    conflict(refused.field, refused.message, &refused.hint)
+}
+
 /// What the ledger refused.
 pub fn ledger(error: &LedgerError) -> Status {
     let message = chain(error);

@@ -219,7 +219,7 @@ fn whose_etcd_it_is_never_changes() {
         (&one, &own, "is in an etcd outside of it"),
     ] {
         let refused = same_machine(old, new).unwrap_err();
-        assert!(refused.message().contains(words), "{refused}");
+        assert!(refused.to_string().contains(words), "{refused}");
     }
     same_machine(&one, &other).unwrap();
 }
@@ -243,14 +243,14 @@ fn whether_etcd_is_on_machines_of_its_own_never_changes_and_where_these_are_does
         (external, one, "is not in etcd on machines of its own"),
     ] {
         let refused = same_machine(&with(cp, old), &with(cp, new)).unwrap_err();
-        assert!(refused.message().contains(words), "{refused}");
+        assert!(refused.to_string().contains(words), "{refused}");
     }
     for role in [cp, "role: etcd"] {
         same_machine(&with(role, one), &with(role, two)).unwrap();
     }
     same_machine(&with("role: worker", ""), &with("role: worker", one)).unwrap();
     let other = same_machine(&with(cp, one), &with("role: etcd", one)).unwrap_err();
-    assert!(other.message().contains("machine.role"), "{other}");
+    assert!(other.to_string().contains("machine.role"), "{other}");
 }
 
 #[test]
@@ -268,10 +268,10 @@ fn as_what_etcd_runs_never_changes() {
     ] {
         let refused = same_machine(old, new).unwrap_err();
         assert!(
-            refused.message().starts_with("cluster.etcd.runAs: "),
+            refused.to_string().starts_with("cluster.etcd.runAs: "),
             "{refused}"
         );
-        assert!(refused.message().contains(words), "{refused}");
+        assert!(refused.to_string().contains(words), "{refused}");
     }
     same_machine(&nothing_said, &pod).unwrap();
     // A worker has none: what its document says of members is all the same to it.
@@ -302,7 +302,7 @@ fn etcd_is_never_older_than_its_data() {
     let refused = refused.unwrap_err();
     assert!(
         refused
-            .message()
+            .to_string()
             .contains("etcd 3.6 would run, which does not open the data of etcd 3.7"),
         "{refused}"
     );
@@ -316,7 +316,7 @@ fn etcd_is_never_older_than_its_data() {
     // Whoever tries it goes back.
     let (old, new) = (with("v1.36.0", registry), with("v1.36.0", embedded));
     let refused = same_etcd(&old, &new, true).unwrap_err();
-    assert!(refused.message().contains("cannot be tried"), "{refused}");
+    assert!(refused.to_string().contains("cannot be tried"), "{refused}");
     same_etcd(&old, &old, true).unwrap();
 }
 
@@ -336,8 +336,8 @@ fn what_was_written_stays_readable() {
     let uses = read(&text.replace(&line, &format!("{other}previousEncryptionKey: {key}")));
     let learns = read(&text.replace(&line, &format!("{line}next{}", other.replacen('e', "E", 1))));
     let refused = |old, new, tried| {
-        let status: Option<Status> = same_keys(old, new, tried).err();
-        status.map(|status| status.message().to_owned())
+        let status = same_keys(old, new, tried).err();
+        status.map(|status| status.to_string())
     };
     for (old, new, tried, expected) in [
         (&with, &with, true, None),

@@ -7,7 +7,7 @@ use machine_pki::{PublicKeys, Signed};
 use machine_plan::api_states::UpgradeState;
 use machine_plan::machine_order::MachineVerb;
 use machine_plan::minors::Has;
-use machine_plan::release::{Here, Manifest, Version, refusals};
+use machine_plan::release::{BootPreflight, Here, Manifest, Version, refusals};
 use machined_proto::v1;
 use machined_proto::v1::prepare_upgrade_request::Part as Sent;
 use tokio::sync::mpsc;
@@ -205,31 +205,17 @@ impl Machine {
 
     /// Returns the reason why the machine cannot boot `version` from its inactive slot now.
     async fn refusal_to_boot(&self, system: &System, version: Version) -> Option<String> {
-        match system.other {
-            _ if !system.own_disk => Some(
-                "this machine's kernel comes from outside its disk, which decides what starts"
-                    .to_owned(),
-            ),
-            _ if system.on_trial || system.trying().is_some() => Some(
-                "this machine has yet to prove itself with what it was started with: ask again in some minutes"
-                    .to_owned(),
-            ),
-            _ if self.upgrades.try_lock().is_err() => {
-                Some("a release is being prepared here: ask again when it is done".to_owned())
-            }
-            Some(other) if other == version && version < system.floor => Some(format!(
-                "version {version} is older than {}, below which nobody goes back",
-                system.floor
-            )),
-            Some(other) if other == version => self.lacks_minors(system).await,
-            Some(other) => Some(format!(
-                "version {version} is not here: {other} is beside {}",
-                system.running
-            )),
-            None => Some(format!(
-                "there is no other version beside {}",
-                system.running
-            )),
+        let preflight = BootPreflight {
+            running: system.running,
+            inactive: system.other,
+            floor: system.floor,
+            external_kernel: !system.own_disk,
+            on_trial: system.on_trial || system.trying().is_some(),
+            staging: self.upgrades.try_lock().is_err(),
+        };
+        match preflight.check(version) {
+            Ok(()) => self.lacks_minors(system).await,
+            Err(refusal) => Some(refusal.to_string()),
         }
     }
 

@@ -1,0 +1,114 @@
+//! Preflight checks for booting the version in the inactive slot, in an upgrade or a rollback.
+
+use super::Version;
+
+/// The machine's state, as far as these checks need it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BootPreflight {
+    /// The version in the active slot.
+    pub running: Version,
+    /// The version in the inactive slot.
+    pub inactive: Option<Version>,
+    /// The minimum allowed version.
+    pub floor: Version,
+    /// Whether a hypervisor, PXE or an installer image provides the kernel.
+    pub external_kernel: bool,
+    /// Whether this boot has yet to pass its health checks.
+    pub on_trial: bool,
+    /// Whether a release is being written to the inactive slot.
+    pub staging: bool,
+}
+
+/// Why the machine cannot boot a version now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum BootRefusal {
+    #[error("this machine's kernel comes from outside its disk, which decides what starts")]
+    ExternalKernel,
+    #[error(
+        "this machine has yet to prove itself with what it was started with: ask again in some minutes"
+    )]
+    OnTrial,
+    #[error("a release is being prepared here: ask again when it is done")]
+    Staging,
+    #[error("version {version} is older than {floor}, below which nobody goes back")]
+    BelowFloor { version: Version, floor: Version },
+    #[error("version {version} is not here: {inactive} is beside {running}")]
+    OtherVersion {
+        version: Version,
+        inactive: Version,
+        running: Version,
+    },
+    #[error("there is no other version beside {running}")]
+    EmptySlot { running: Version },
+}
+
+impl BootPreflight {
+    /// Returns the first check that fails for `version`.
+    pub fn check(self, version: Version) -> Result<(), BootRefusal> {
+        let Self {
+            running,
+            inactive,
+            floor,
+            external_kernel,
+            on_trial,
+            staging,
+        } = self;
+        Err(match inactive {
+            _ if external_kernel => BootRefusal::ExternalKernel,
+            _ if on_trial => BootRefusal::OnTrial,
+            _ if staging => BootRefusal::Staging,
+            None => BootRefusal::EmptySlot { running },
+            Some(inactive) if inactive != version => BootRefusal::OtherVersion {
+                version,
+                inactive,
+                running,
+            },
+            Some(_) if version < floor => BootRefusal::BelowFloor { version, floor },
+            Some(_) => return Ok(()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_inactive_version_of_an_idle_machine_may_boot() {
+        let [version, running] = ["1.1.0", "1.2.0"].map(|text| text.parse().unwrap());
+        let idle = BootPreflight {
+            running,
+            inactive: Some(version),
+            floor: version,
+            ..BootPreflight::default()
+        };
+        assert_eq!(idle.check(version), Ok(()));
+        let refusal = |change: &dyn Fn(&mut BootPreflight)| {
+            let mut state = idle;
+            change(&mut state);
+            state.check(version).unwrap_err()
+        };
+        assert_eq!(
+            refusal(&|state| state.external_kernel = true),
+            BootRefusal::ExternalKernel
+        );
+        assert_eq!(
+            refusal(&|state| state.on_trial = true),
+            BootRefusal::OnTrial
+        );
+        assert_eq!(refusal(&|state| state.staging = true), BootRefusal::Staging);
+        assert_eq!(
+            refusal(&|state| state.inactive = None),
+            BootRefusal::EmptySlot { running }
+        );
+        assert!(matches!(
+            refusal(&|state| state.floor = running),
+            BootRefusal::BelowFloor { .. }
+        ));
+        assert!(matches!(
+            idle.check(running),
+            Err(BootRefusal::OtherVersion { .. })
+        ));
+    }
+}
