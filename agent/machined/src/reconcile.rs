@@ -50,16 +50,26 @@ pub struct Reconciler {
     pub minors: Minors,
 }
 
-/// What was desired last, and from which generation, refused by whom, versions, facts, token's end and membership.
-type LastDesired = (
-    (
-        (u64, Refusing, Option<ImageVersions>),
-        HostFacts,
-        Option<SystemTime>,
-        Option<Membership>,
-    ),
-    Arc<Desired>,
-);
+/// Everything that the desired state is rendered from.
+#[derive(PartialEq)]
+struct DesiredInputs {
+    generation: u64,
+    refusing: Refusing,
+    versions: Option<ImageVersions>,
+    facts: HostFacts,
+    token_expires: Option<SystemTime>,
+    membership: Option<Membership>,
+}
+
+/// The state that one reconcile pass leaves for the next.
+#[derive(Default)]
+struct History {
+    passes: u64,
+    /// Passes since the last change. The pause between passes grows with it.
+    idle_passes: usize,
+    stages: Vec<StageStatus>,
+    desired: Option<(DesiredInputs, Arc<Desired>)>,
+}
 
 struct StageOutcome {
     stage: Stage,
@@ -70,106 +80,123 @@ struct StageOutcome {
 impl Reconciler {
     /// Runs until the task is dropped.
     pub async fn run(mut self) {
-        let mut patience = 0;
-        let mut looks = 0;
-        let (mut before, mut known) = (Vec::new(), None);
+        let mut history = History::default();
         loop {
             self.watchdog.sign();
             self.sweep();
             if let Err(error) = self.minors.follow_data(&self.ledger, &self.board).await {
                 // A reconcile pass would start the wrong versions on the data.
                 let message = format!("cannot store the minor versions of the etcd data: {error}");
-                let wrong = Condition::new(Kind::StateUnwritable, "ledger", message);
-                self.board.set_conditions(Source::Look, vec![wrong]);
-                self.rest(SETTLED).await;
+                self.wait_with(Kind::StateUnwritable, &message).await;
                 continue;
             }
             let Some(entry) = self.ledger.current() else {
                 self.rest(SETTLED).await;
                 continue;
             };
-            looks += 1;
+            history.passes += 1;
             let Some(secrets) = &entry.bundle.secrets else {
-                // Enrolment and apply refuse such a stream; a ledger written by
-                // hand may still hold one.
-                let message = "the document in force has no secrets";
-                let wrong = Condition::new(Kind::SecretsMissing, "ledger", message);
-                self.board.set_conditions(Source::Look, vec![wrong]);
-                self.rest(SETTLED).await;
+                // Enrolment and apply refuse a config without secrets, but a ledger written by hand may hold one.
+                self.wait_with(Kind::SecretsMissing, "the document in force has no secrets")
+                    .await;
                 continue;
             };
-            let (begun, processor_before) = (Instant::now(), processor());
-            let (plan, observed, desired) = self.look(&entry, secrets, &mut known).await;
-            let took = processor().saturating_sub(processor_before);
-            let whole = begun.elapsed();
-            // What a try does may take longer than the try: it goes back in time, and the next look sees how far it came.
-            let left = self.ledger.pending_try();
-            let left = left.map(|(_, left)| Duration::from_millis(left + 1));
-            let Some(outcomes) = within(left, self.act(&entry, &plan, &before)).await else {
-                continue;
-            };
-            // What systemd refuses while all is stopped is no fault of the machine's, and ends with it.
-            if outcomes.iter().any(|o| o.failure.is_some()) && self.node.goes_down().await {
-                tokio::time::sleep(SETTLED).await;
-                continue;
-            }
-            let stages = stages(&plan, &outcomes);
-            self.tell(&before, &stages);
-            let settled = plan.settled();
-            let told = (desired.as_ref(), &observed);
-            let (board, ledger) = (&self.board, &self.ledger);
-            let mut known_wrong = self.fallback.conditions(&entry);
-            known_wrong.extend(volumes::conditions(entry.bundle.config.volumes()));
-            known_wrong.extend(backup::conditions(&observed.etcd.backups));
-            let watch = &mut self.watch;
-            let loops = watch
-                .tell(board, (ledger, &entry), told, &stages, known_wrong)
-                .await;
-            let now = Instant::now();
-            let other = self
-                .fallback
-                .note(&entry, &loops, &observed, &stages[..], now);
-            let settled_for = settled_for(&observed);
-            let node_ready = observed.kube.node.seen().is_some_and(|node| node.ready);
-            let intermediates = Intermediates {
-                observed,
-                desired,
-                plan,
-            };
-            let other = self
-                .minors
-                .note(&self.ledger, &self.board, &entry, &intermediates)
-                || other;
-            self.publish(&entry, intermediates, node_ready, &stages, looks);
-            before = stages;
-
-            if other {
-                patience = 0;
-                continue;
-            }
-            if outcomes.iter().any(|o| o.changed) {
-                patience = 0;
-                // Failures of other stages in the same pass must not spin.
-                if outcomes.iter().all(|o| o.failure.is_none()) {
-                    continue;
-                }
-            }
-            let pause = if settled {
-                settled_for
-            } else {
-                waiting(patience, whole, took)
-            };
-            let pause = self.ledger.pending_try().map_or(pause, |(_, left)| {
-                pause.min(Duration::from_millis(left + 1))
-            });
-            let soon = self.watch.pause(&self.board.conditions());
-            let soon = soon.into_iter().chain(self.fallback.pause(now));
-            let pause = soon.fold(pause, Duration::min);
-            patience = if settled { 0 } else { patience + 1 };
-            if self.rest(pause).await {
-                patience = 0;
+            if let Some(pause) = Box::pin(self.pass(&entry, secrets, &mut history)).await
+                && self.rest(pause).await
+            {
+                history.idle_passes = 0;
             }
         }
+    }
+
+    /// Reports a problem of the ledger that prevents a reconcile pass, and pauses.
+    async fn wait_with(&self, kind: Kind, message: &str) {
+        let condition = Condition::new(kind, "ledger", message);
+        self.board.set_conditions(Source::Look, vec![condition]);
+        self.rest(SETTLED).await;
+    }
+
+    /// Observes, plans and acts once. Returns the pause before the next pass, or `None` if the next pass must start at once.
+    async fn pass(
+        &mut self,
+        entry: &Entry,
+        secrets: &ClusterSecrets,
+        history: &mut History,
+    ) -> Option<Duration> {
+        let (started, processor_before) = (Instant::now(), processor());
+        let (plan, observed, desired) = self.look(entry, secrets, &mut history.desired).await;
+        let cpu_time = processor().saturating_sub(processor_before);
+        let wall_time = started.elapsed();
+        // The actions for a config in try mode may outlast the try. They are cancelled then, and the next pass sees how far they got.
+        let outcomes = within(
+            self.try_time_left(),
+            self.act(entry, &plan, &history.stages),
+        )
+        .await?;
+        let changed = outcomes.iter().any(|outcome| outcome.changed);
+        let failed = outcomes.iter().any(|outcome| outcome.failure.is_some());
+        // systemd refuses jobs during a shutdown. That is not a fault to report.
+        if failed && self.node.goes_down().await {
+            tokio::time::sleep(SETTLED).await;
+            return None;
+        }
+        let stages = stages(&plan, &outcomes);
+        self.tell(&history.stages, &stages);
+        let settled = plan.settled().then(|| settled_for(&observed));
+        let pass = Intermediates {
+            observed,
+            desired,
+            plan,
+        };
+        let inputs_changed = self.check_health(entry, &pass, &stages).await;
+        self.publish(entry, pass, &stages, history.passes);
+        history.stages = stages;
+
+        if inputs_changed || changed {
+            history.idle_passes = 0;
+        }
+        // After a failure the loop pauses, even if another stage changed something.
+        if inputs_changed || (changed && !failed) {
+            return None;
+        }
+        let pause = settled.unwrap_or_else(|| waiting(history.idle_passes, wall_time, cpu_time));
+        history.idle_passes = if settled.is_some() {
+            0
+        } else {
+            history.idle_passes + 1
+        };
+        let limits = [
+            self.try_time_left(),
+            self.watch.pause(&self.board.conditions()),
+            self.fallback.pause(Instant::now()),
+        ];
+        Some(limits.into_iter().flatten().fold(pause, Duration::min))
+    }
+
+    /// Updates the conditions, the fallback settings and the stored minor versions. Returns whether the desired state has changed as a result.
+    async fn check_health(
+        &mut self,
+        entry: &Entry,
+        pass: &Intermediates,
+        stages: &[StageStatus],
+    ) -> bool {
+        let mut known = self.fallback.conditions(entry);
+        known.extend(volumes::conditions(entry.bundle.config.volumes()));
+        known.extend(backup::conditions(&pass.observed.etcd.backups));
+        let loops = self
+            .watch
+            .tell(&self.board, &self.ledger, entry, pass, stages, known)
+            .await;
+        let fell_back = self
+            .fallback
+            .note(entry, &loops, &pass.observed, stages, Instant::now());
+        self.minors.note(&self.ledger, &self.board, entry, pass) || fell_back
+    }
+
+    /// The time until an unconfirmed config in try mode is reverted.
+    fn try_time_left(&self) -> Option<Duration> {
+        let (_, milliseconds) = self.ledger.pending_try()?;
+        Some(Duration::from_millis(milliseconds + 1))
     }
 
     /// Whether it was woken.
@@ -184,7 +211,7 @@ impl Reconciler {
         &self,
         entry: &Entry,
         secrets: &ClusterSecrets,
-        known: &mut Option<LastDesired>,
+        known: &mut Option<(DesiredInputs, Arc<Desired>)>,
     ) -> (Plan, Observed, Arc<Desired>) {
         let now = unix_seconds();
         let facts = self.node.facts(entry);
@@ -200,21 +227,19 @@ impl Reconciler {
         entry: &Entry,
         secrets: &ClusterSecrets,
         facts: &HostFacts,
-        known: &mut Option<LastDesired>,
+        known: &mut Option<(DesiredInputs, Arc<Desired>)>,
     ) -> Arc<Desired> {
         // One that cannot be read is said by the look, and nothing is begun without it.
         let joined = self.ledger.membership().ok().flatten();
         let number = entry.generation.number;
-        let from = (
-            (
-                number,
-                self.fallback.refusing(number),
-                entry.bundle.config.image_versions(),
-            ),
-            facts.clone(),
-            self.token_expires(),
-            joined,
-        );
+        let from = DesiredInputs {
+            generation: number,
+            refusing: self.fallback.refusing(number),
+            versions: entry.bundle.config.image_versions(),
+            facts: facts.clone(),
+            token_expires: self.token_expires(),
+            membership: joined,
+        };
         if let Some((known, desired)) = known
             && *known == from
         {
@@ -224,8 +249,8 @@ impl Reconciler {
             &self.fallback.config(entry),
             secrets,
             facts,
-            from.2,
-            from.3.as_ref(),
+            from.token_expires,
+            from.membership.as_ref(),
         );
         let earlier = self.ledger.earlier();
         let earlier = earlier.iter().filter(|one| one.takes_objects_back);
@@ -336,7 +361,6 @@ impl Reconciler {
         &self,
         entry: &Entry,
         intermediates: Intermediates,
-        node_ready: bool,
         stages: &[StageStatus],
         looks: u64,
     ) {
@@ -344,7 +368,12 @@ impl Reconciler {
             generation: entry.generation.number,
             settled: intermediates.plan.settled(),
             stages: stages.to_vec(),
-            node_ready,
+            node_ready: intermediates
+                .observed
+                .kube
+                .node
+                .seen()
+                .is_some_and(|node| node.ready),
             looks,
         };
         self.board.publish(status, intermediates);

@@ -23,7 +23,7 @@ use machine_plan::observed::{Observed, Probe};
 use machine_plan::render::CONTROLLERS;
 
 use crate::clock::{self, Accepted, Raised};
-use crate::status::{Board, StageStatus};
+use crate::status::{Board, Intermediates, StageStatus};
 use crashes::{Crashes, RestartCount};
 use kernel::{KernelRefusal, MODULES, SYSCTL, UnitLog, refused};
 use look::{ETCD_SILENCE, Look, of};
@@ -76,11 +76,15 @@ impl Watch {
     pub async fn tell(
         &mut self,
         board: &Board,
-        (ledger, entry): (&Ledger, &Entry),
-        (desired, observed): (&Desired, &Observed),
+        ledger: &Ledger,
+        entry: &Entry,
+        pass: &Intermediates,
         stages: &[StageStatus],
         known: Vec<Condition>,
     ) -> Vec<Looping> {
+        let Intermediates {
+            desired, observed, ..
+        } = pass;
         self.endpoint_silent = observed.kube.endpoint_silence.is_some();
         let loops = self.loops(desired, observed).await;
         let refused = self.refused(entry, observed).await;
