@@ -3,6 +3,8 @@
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use data_encoding::BASE64;
 use machine_node::upgrade::release::System;
+use machine_node::upgrade::trial::{Outcome, Record};
+use machine_plan::trial::Works;
 use machined_proto::v1::prepare_upgrade_request::Part;
 
 use super::*;
@@ -212,6 +214,33 @@ async fn a_rollback_is_refused_for_a_staged_version_a_refused_config_and_the_flo
         vec!["machine.colour: unknown field".to_owned()];
     refused("machine.colour").await;
     served.control.config_problems.lock().unwrap().clear();
+
+    // Only an agent that keeps /opt in memory records no health endpoints.
+    for (healthy, warns) in [(None, true), (Some(Default::default()), false)] {
+        change(&|system| {
+            let kept = Outcome {
+                kept: true,
+                why: String::new(),
+                at_ms: 0,
+            };
+            system.trial = Some(Record {
+                from: "1.0.0".parse().unwrap(),
+                to: Some(system.running),
+                before: Works {
+                    healthy: healthy.clone(),
+                    ..Works::default()
+                },
+                outcome: Some(kept),
+                ..Record::default()
+            });
+        });
+        let check = client
+            .clone()
+            .check_rollback(v1::CheckRollbackRequest::default())
+            .await;
+        let warnings = check.unwrap().into_inner().warnings.concat();
+        assert_eq!(warnings.contains("keeps /opt"), warns, "{warnings}");
+    }
     client.clone().upgrade(rollback.clone()).await.unwrap();
     assert!(served.orders.in_progress());
 }
