@@ -43,10 +43,10 @@ pub use support::SupportArgs;
 pub use token::{CreateTokenArgs, TokenCommand, TokenUsage};
 pub use upgrade::{RollbackArgs, UpgradeArgs};
 
-/// Sets up and looks after machines that run machined.
+/// Manage Kubernetes nodes that run machined.
 ///
-/// Exit codes: 0 done, 1 failed, 2 wrong usage, 3 a document was refused, 4 a machine could not be
-/// reached in time, 5 not permitted or not trusted.
+/// Exit codes: 0 success, 1 failure, 2 invalid usage, 3 invalid config or request, 4 machine unreachable or timed out, 5 permission denied
+/// or certificate not trusted.
 #[derive(Debug, Parser)]
 #[command(
     name = "machinectl",
@@ -66,7 +66,7 @@ pub struct Cli {
 /// Options of every command.
 #[derive(Debug, Args)]
 pub struct Common {
-    /// The context to use instead of the current one.
+    /// Use this context instead of the current one.
     #[arg(
         short,
         long,
@@ -75,32 +75,31 @@ pub struct Common {
         env = "MACHINECTL_CONTEXT"
     )]
     pub context: Option<String>,
-    /// A machine: a node's name in the context, or [NAME=]HOST[:PORT]. May be repeated or
-    /// separated by commas. Without it: every node of the context; commands that change or disrupt
-    /// a machine want to be told which.
+    /// Target machine: a node name from the context, or [NAME=]HOST[:PORT]. Repeat the flag or separate values with commas. Defaults to
+    /// all nodes of the context, but commands that change or disrupt a machine require it.
     #[arg(short, long, global = true, value_name = "NODE", value_delimiter = ',')]
     pub node: Vec<String>,
-    /// How long one call to a machine may take.
+    /// Timeout for each request to a machine.
     #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = patience)]
     pub request_timeout: Duration,
 }
 
-/// How results are printed.
+/// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
-    /// For programs.
+    /// JSON.
     Json,
-    /// For programs and people.
+    /// YAML.
     Yaml,
 }
 
 /// The option of commands that print results.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Output {
-    /// How results are printed.
+    /// Output format.
     #[arg(
         short = 'o',
         long = "output",
@@ -113,24 +112,24 @@ pub struct Output {
 /// The options of commands that may wait.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Wait {
-    /// Wait until it is in effect, and show progress on standard error.
+    /// Wait until the change has taken effect, and print progress to stderr.
     #[arg(long)]
     pub wait: bool,
-    /// How long to wait at most.
+    /// Maximum time to wait.
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
     pub timeout: Duration,
 }
 
-/// Where a document stream is.
+/// The config files that a command reads.
 #[derive(Debug, Args)]
 pub struct Documents {
-    /// Files with machine configs; `-` is standard input.
+    /// Machine config files. Use `-` for stdin.
     #[arg(required_unless_present = "named", value_name = "FILE", value_hint = ValueHint::FilePath)]
     files: Vec<PathBuf>,
-    /// The same, as `apply-config` takes them.
+    /// Machine config files, as an alternative to the positional arguments.
     #[arg(short = 'f', long = "file", value_name = "FILE", num_args = 1.., value_hint = ValueHint::FilePath)]
     named: Vec<PathBuf>,
-    /// A file with the secrets, where the others do not hold them.
+    /// Cluster secrets file, if the machine config does not include the secrets.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
 }
@@ -145,150 +144,150 @@ impl Documents {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make secrets, configs and enrolment bundles.
+    /// Generate secrets, machine configs and enrolment bundles.
     #[command(subcommand)]
     Gen(GenerateCommand),
-    /// Turn another tool's configs into ours.
+    /// Convert a kubeadm or Talos config into a machine config.
     #[command(subcommand)]
     Import(ImportCommand),
-    /// Replace a cluster's keys, step by step.
+    /// Rotate a cluster's keys.
     #[command(subcommand)]
     Rotate(RotateCommand),
-    /// Check documents, and tell every problem at once.
+    /// Validate config files, and report all errors.
     Validate {
         /// The documents.
         #[command(flatten)]
         documents: Documents,
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Show every file that a machine would write for a config, and every object that it would put into the cluster,
-    /// without a machine.
+    /// Render the files and Kubernetes objects for a config, without contacting a machine.
     Render(RenderArgs),
-    /// List the images that machines pull from registries, for whoever fills one of their own.
+    /// List the container images that a config needs, for example to fill a mirror.
     Images {
         /// The machines' configs.
         #[command(flatten)]
         documents: Documents,
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Give a machine its config: the first one (enrolment) or a new one.
+    /// Apply a config to a machine. The first config also enrols the machine.
     ApplyConfig(ApplyArgs),
-    /// Put a machine that was started from a medium onto its disk, with its first config. Without a config: list its disks.
+    /// Install a machine that has booted from the installer image. Without a config, list its disks.
     Install(InstallArgs),
-    /// Write a medium that machines start from, with what lets them be enrolled and perhaps their configs.
+    /// Create an installer image with an enrolment bundle or machine configs.
     Media(MediaArgs),
-    /// Keep a config that is being tried; without this it goes back by itself.
+    /// Confirm a config that was applied with --mode try, so that it is not reverted.
     Confirm {
-        /// The generation being tried; without it whichever is.
+        /// Config generation to confirm. Defaults to the generation that awaits confirmation.
         #[arg(long, value_name = "N", default_value_t = 0)]
         generation: u64,
     },
-    /// Look at a machine's configs and go back to an earlier one.
+    /// Show, compare and roll back a machine's configs.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Make one control plane machine the first of a new cluster. Once per cluster; where it has machines
-    /// of role etcd, one of these first.
+    /// Bootstrap a new cluster on one control plane.
+    ///
+    /// Run this once per cluster. If the cluster has dedicated etcd machines, run it on one of those first.
     Bootstrap {
         /// Whether to wait until the node is Ready.
         #[command(flatten)]
         wait: Wait,
     },
-    /// Show what machines are, whether their config is in effect, and if not, why.
+    /// Show each machine's status, and any stage that has not settled.
     Status {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
         /// Keep showing changes until everything is in effect and the node is Ready.
         #[command(flatten)]
         wait: Wait,
     },
-    /// Show what the machine's agent is about to do.
+    /// Show the actions that a machine's agent plans to take.
     Plan(PlanArgs),
-    /// Show what the machine's agent did.
+    /// Show a machine's events.
     Events(EventsArgs),
-    /// List supervised services, or restart one.
+    /// List or restart a machine's services.
     Services(ServicesArgs),
-    /// Show the log of a unit.
+    /// Show the logs of a service.
     Logs(LogsArgs),
-    /// Show the kernel's log.
+    /// Show the kernel log.
     Dmesg {
-        /// Stay and show what comes.
+        /// Keep streaming new entries.
         #[arg(short, long)]
         follow: bool,
-        /// Leave secrets in, which machines take out otherwise: for the role admin.
+        /// Do not redact secrets. Requires the admin role.
         #[arg(long)]
         raw: bool,
     },
-    /// Get an administrator's kubeconfig and merge it into yours.
+    /// Download an admin kubeconfig, and merge it into yours.
     Kubeconfig(KubeconfigArgs),
-    /// Check everything, and tell all causes with the next step for each.
+    /// Check the cluster's health, and suggest a next step for each problem.
     Health {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Show machines on this terminal as they are now: stages, conditions, events, logs and etcd. Its last line has the keys.
+    /// Open a live dashboard of stages, conditions, events, logs and etcd.
     Dashboard,
-    /// Write an archive for whoever is to help: how all machines are, what they log, what is wrong. Secrets stay behind.
+    /// Create a support bundle with the machines' status, logs and problems. Secrets are redacted.
     ///
-    /// Logs are in it for the roles operator and admin, configs and what kubectl says for admin alone.
+    /// Logs are included for the operator and admin roles. Configs and kubectl output are included only for the admin role.
     Support(SupportArgs),
-    /// Look at etcd's members and keep them well, take out a dead one, copy the data, bring it back.
+    /// Manage etcd: members, health, backups and recovery.
     #[command(subcommand)]
     Etcd(EtcdCommand),
-    /// Make, list and delete bootstrap tokens, by which nodes join with kubeadm.
+    /// Manage the bootstrap tokens that `kubeadm join` uses.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Reboot machines. Pods are asked to leave first. Several machines go one after the other, in the
-    /// order given; the first that is not well again ends it.
-    Reboot(RebootArgs),
-    /// Shut machines down. Pods are asked to leave first.
-    Shutdown(ShutdownArgs),
-    /// Bring machines to another version of this system. Each comes back by itself with the version that it had, if the new one
-    /// does not do what that did.
+    /// Drain and reboot machines.
     ///
-    /// Several machines go one after the other: those of role etcd, control planes, workers. The first that is not on the new version
-    /// ends it.
+    /// Machines reboot one at a time, in the order given. The command stops if a machine does not become healthy again.
+    Reboot(RebootArgs),
+    /// Drain and shut down machines.
+    Shutdown(ShutdownArgs),
+    /// Upgrade the OS of machines. A machine rolls back automatically if the new version fails its health checks.
+    ///
+    /// Machines are upgraded one at a time: dedicated etcd machines, then control planes, then workers. The command stops at the first
+    /// failure.
     Upgrade(UpgradeArgs),
-    /// Bring machines back to the version that they had before, by the same means.
+    /// Roll machines back to the OS version that they ran before.
     Rollback(RollbackArgs),
-    /// Have a whole cluster go to another version by itself, and watch, pause or end that.
+    /// Upgrade a whole cluster unattended, and monitor or control that rollout.
     #[command(subcommand)]
     Rollout(RolloutCommand),
-    /// Take machines out of their cluster and wipe them: they wait for a config then, as new ones do.
+    /// Remove machines from their cluster and wipe them. They then wait for a new config.
     ///
-    /// What will be lost is listed first, and all machines are asked what speaks against it. Several go one after the other.
+    /// The command first lists the data that will be lost, and runs preflight checks on all machines. Machines are reset one at a time.
     Reset(ResetArgs),
-    /// Call off a reboot, shutdown, upgrade, rollback or reset while the machine has not gone down yet.
+    /// Cancel a reboot, shutdown, upgrade, rollback or reset before the machine goes down.
     Cancel {
-        /// The order's id, as status shows it; without it whichever is open.
+        /// ID of the operation, as `status` shows it. Defaults to the operation in progress.
         #[arg(value_name = "ORDER")]
         order: Option<String>,
     },
-    /// Choose, show, add and remove contexts: clusters and identities.
+    /// Manage contexts. A context holds a cluster's addresses and your client certificate.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Make and remove a local cluster of virtual machines.
+    /// Manage local clusters of QEMU virtual machines.
     #[command(subcommand)]
     Cluster(crate::cluster::args::ClusterCommand),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     Completions {
         /// The shell.
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages into a folder.
+    /// Write the man pages to a directory.
     Man {
-        /// The folder.
+        /// Output directory.
         #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
         folder: PathBuf,
     },
-    /// Show the version of machinectl, and of machines if -n names any.
+    /// Show the version of machinectl, and of the machines given with -n.
     Version {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
@@ -300,13 +299,13 @@ pub struct RenderArgs {
     /// The documents.
     #[command(flatten)]
     pub documents: Documents,
-    /// Write below this folder, one folder a machine, instead of printing.
+    /// Write the files to this directory, with one subdirectory per machine, instead of printing them.
     #[arg(short, long = "output", value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub output: Option<PathBuf>,
-    /// Put secrets in instead of `<redacted>`.
+    /// Show secrets instead of `<redacted>`.
     #[arg(long)]
     pub show_secrets: bool,
-    /// The machine's own address, where the config leaves it to the machine.
+    /// Node IP to assume, if the config does not set one.
     #[arg(long, value_name = "ADDRESS")]
     pub node_ip: Option<std::net::IpAddr>,
 }
@@ -314,67 +313,67 @@ pub struct RenderArgs {
 /// `config …`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Show a machine's config, secrets redacted.
+    /// Show a machine's config, with secrets redacted.
     #[command(alias = "show")]
     Get {
-        /// The generation; without it the newest.
+        /// Config generation. Defaults to the latest.
         #[arg(long, value_name = "N", default_value_t = 0)]
         generation: u64,
-        /// How to print; as a table the document itself.
+        /// Output format. `table` prints only the config.
         #[command(flatten)]
         output: Output,
     },
-    /// List the generations that a machine keeps.
+    /// List the config generations that a machine has stored.
     History {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Make an earlier generation's document the newest one.
+    /// Apply an earlier config again, as a new generation.
     Rollback {
-        /// The generation to go back to.
+        /// Config generation to roll back to.
         #[arg(value_name = "GENERATION")]
         generation: u64,
-        /// Refuse unless the newest generation is this one.
+        /// Fail unless this is the machine's latest config generation.
         #[arg(long, value_name = "N", default_value_t = 0)]
         expected_generation: u64,
     },
-    /// Show what differs: two generations, or a file against the machine.
+    /// Compare two config generations, or a file with a machine's config.
     Diff {
-        /// The older generation; without it the one before the newer one.
+        /// Older generation. Defaults to the generation before NEW.
         #[arg(value_name = "OLD", conflicts_with = "file")]
         old: Option<u64>,
-        /// The newer generation; without it the newest.
+        /// Newer generation. Defaults to the latest.
         #[arg(value_name = "NEW")]
         new: Option<u64>,
-        /// A document to compare with the machine's newest.
+        /// Config file to compare with the machine's latest config.
         #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
         file: Option<PathBuf>,
-        /// A file with the secrets, where the document does not hold them.
+        /// Cluster secrets file, if the machine config does not include the secrets.
         #[arg(long, value_name = "FILE", requires = "file", value_hint = ValueHint::FilePath)]
         secrets: Option<PathBuf>,
     },
 }
 
-/// Which intermediate of the last look `plan` shows.
+/// The part of the last reconcile pass that `plan` shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum What {
-    /// The verdict and actions of every stage.
+    /// The result and the actions of each stage.
     #[default]
     Plan,
-    /// What should be.
+    /// The desired state.
     Desired,
-    /// What was seen.
+    /// The observed state.
     Observed,
 }
 
 /// `plan`.
 #[derive(Debug, Args)]
 pub struct PlanArgs {
-    /// Which intermediate to show.
+    /// Part of the last reconcile pass to show.
     #[arg(long, value_name = "WHAT", default_value = "plan")]
     pub what: What,
-    /// How to print; as a table only what is left to do, all else the same as yaml.
+    /// Output format. `table` prints only the pending actions of a plan, and YAML for the other parts.
     #[command(flatten)]
     pub output: Output,
 }
@@ -386,7 +385,7 @@ pub struct ServicesArgs {
     /// What to do; without it, list.
     #[command(subcommand)]
     pub command: Option<ServicesCommand>,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub output: Output,
 }
@@ -396,7 +395,7 @@ pub struct ServicesArgs {
 pub enum ServicesCommand {
     /// Restart a service.
     Restart {
-        /// Its name, such as kubelet.
+        /// Service name, such as kubelet.
         #[arg(value_name = "NAME")]
         name: String,
     },
@@ -405,19 +404,19 @@ pub enum ServicesCommand {
 /// `kubeconfig`.
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// The file to merge into; `-` prints instead. Without it $KUBECONFIG, else ~/.kube/config.
+    /// Kubeconfig file to merge into. Use `-` for stdout. Defaults to $KUBECONFIG, or else ~/.kube/config.
     #[arg(short = 'o', long = "kubeconfig", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
-    /// Reach the API server here instead, for example through a tunnel.
+    /// API server URL to put into the kubeconfig, for example that of a tunnel.
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
-    /// How long the client certificate lives; without it a year.
+    /// Validity of the client certificate. Defaults to one year.
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     pub lifetime: Option<Duration>,
-    /// Replace another cluster's entries of the same name.
+    /// Overwrite another cluster's entries that have the same name.
     #[arg(long)]
     pub force: bool,
-    /// Do not make it the current context.
+    /// Do not switch the current context.
     #[arg(long)]
     pub keep_current: bool,
 }

@@ -11,53 +11,50 @@ use crate::time::duration;
 /// When a config takes effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
-    /// Now.
+    /// Apply the config immediately.
     #[default]
     Auto,
-    /// At the next boot.
+    /// Apply the config at the next boot.
     Staged,
-    /// Now, and it goes back by itself unless confirmed in time.
+    /// Apply the config immediately, and revert it unless `machinectl confirm` follows in time.
     Try,
 }
 
 /// `apply-config`.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// A machine's config. May be repeated: each goes to the machine of its hostname.
+    /// Machine config file. May be repeated: each config is sent to the machine with that hostname.
     #[arg(short, long = "file", required = true, value_name = "FILE", num_args = 1.., value_hint = ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
-    /// A file with the secrets, where the configs do not hold them.
+    /// Cluster secrets file, if the machine config does not include the secrets.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// When it takes effect.
+    /// When the config takes effect.
     #[arg(long, value_name = "MODE", default_value = "auto")]
     pub mode: Mode,
-    /// With --mode try: how long until it goes back (default 5m). With --wait: how long to wait
-    /// at most (default 15m).
+    /// With --mode try, the time until the config is reverted (default 5m). With --wait, the maximum time to wait (default 15m).
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,
-    /// Check and show what would change, and change nothing.
+    /// Validate the config and show the changes, without applying them.
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
-    /// Refuse unless the newest generation is this one.
+    /// Fail unless this is the machine's latest config generation.
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "code")]
     pub expected_generation: u64,
-    /// The code on the console of a machine without config. It is asked for where the value is
-    /// `-`, which keeps it out of the shell's history.
+    /// Enrolment code from the console of an unconfigured machine. Use `-` to be prompted, which keeps the code out of your shell history.
     #[arg(long, value_name = "CODE")]
     pub code: Option<String>,
-    /// Allow a hostname other than the machine's name, to rename it.
+    /// Allow the config to change the machine's hostname.
     #[arg(long)]
     pub rename: bool,
-    /// Wait until it is in effect, and show progress on standard error. Several machines go one after
-    /// the other, in the order given; the first where it is not in effect in time ends it.
+    /// Wait until the config has taken effect, and print progress to stderr. Machines are updated one at a time, in the order given, and
+    /// the command stops at the first timeout.
     #[arg(long)]
     pub wait: bool,
-    /// With --wait: change several machines together, whatever that restarts. For machines that are
-    /// new, where nothing runs yet.
+    /// With --wait, update all machines in parallel, even if that restarts components. Use this only for new machines without workloads.
     #[arg(long, requires = "wait")]
     pub at_once: bool,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub output: Output,
 }

@@ -11,11 +11,11 @@ use crate::time::lifetime;
 /// What a client may do, from least to most.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum ClientRole {
-    /// Look.
+    /// Read-only access.
     Reader,
-    /// Look, restart services, reboot.
+    /// Read access, plus restarting services and rebooting.
     Operator,
-    /// Everything.
+    /// Full access.
     #[default]
     Admin,
 }
@@ -48,30 +48,31 @@ impl ClientRole {
 pub enum ContextCommand {
     /// List contexts.
     List {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Make a context the current one.
+    /// Switch the current context.
     Use {
-        /// The context.
+        /// Context name.
         name: String,
     },
-    /// Show a context, without its key.
+    /// Show a context, without its private key.
     Show {
-        /// The context; without it the current one.
+        /// Context name. Defaults to the current context.
         name: Option<String>,
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Add a context, from files or with a new certificate from the cluster's secrets. Its nodes
-    /// are those named by -n NAME=HOST.
+    /// Add a context, from certificate files or from the cluster's secrets.
+    ///
+    /// Give the context's nodes with -n NAME=HOST.
     Add(AddContextArgs),
     /// Remove a context.
     #[command(aliases = ["delete", "rm"])]
     Remove {
-        /// The context.
+        /// Context name.
         name: String,
     },
 }
@@ -79,33 +80,33 @@ pub enum ContextCommand {
 /// `context add`.
 #[derive(Debug, Args)]
 pub struct AddContextArgs {
-    /// Its name.
+    /// Context name.
     pub name: String,
-    /// The machine CA's certificate.
+    /// Certificate of the machine API's CA.
     #[arg(long, value_name = "FILE", requires_all = ["certificate", "key"], value_hint = ValueHint::FilePath)]
     pub ca: Option<PathBuf>,
     /// The client certificate.
     #[arg(long, value_name = "FILE", requires = "ca", value_hint = ValueHint::FilePath)]
     pub certificate: Option<PathBuf>,
-    /// The client certificate's key.
+    /// Private key of the client certificate.
     #[arg(long, value_name = "FILE", requires = "ca", value_hint = ValueHint::FilePath)]
     pub key: Option<PathBuf>,
-    /// Make a new client certificate from the cluster's secrets.
+    /// Issue a new client certificate from this cluster secrets file.
     #[arg(long, value_name = "FILE", conflicts_with = "ca", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// With --secrets: what the client may do.
+    /// With --secrets, the client's role.
     #[arg(long, value_name = "ROLE", default_value = "admin")]
     pub role: ClientRole,
-    /// With --secrets: whose certificate it is, for the audit log.
+    /// With --secrets, the user name that appears in the audit log.
     #[arg(long, value_name = "NAME", env = "USER", default_value = "admin")]
     pub user: String,
-    /// With --secrets: how long the certificate lives.
+    /// With --secrets, the validity of the certificate.
     #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = lifetime)]
     pub lifetime: Duration,
-    /// Replace another cluster's context of the same name.
+    /// Overwrite another cluster's context that has the same name.
     #[arg(long)]
     pub force: bool,
-    /// Do not make it the current context.
+    /// Do not switch the current context.
     #[arg(long)]
     pub keep_current: bool,
 }

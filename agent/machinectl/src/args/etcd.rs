@@ -9,69 +9,69 @@ use super::Output;
 /// `etcd …`.
 #[derive(Debug, Subcommand)]
 pub enum EtcdCommand {
-    /// List the members, as one with a vote knows them.
+    /// List the etcd members, as a voting member reports them.
     Members {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Show what every member says of itself: version, size, how far its log is. Also without a quorum.
+    /// Show each member's version, database size and Raft index. Works without quorum.
     Status {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Check etcd, and tell all causes with the next safe step for each. Exit code 0: all is well.
+    /// Check etcd's health, and suggest a safe next step for each problem. Exits with 0 if etcd is healthy.
     Health {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Show alarms, or take them back once their cause is gone.
+    /// List or disarm etcd alarms.
     Alarms(AlarmsArgs),
-    /// Have members give back what their database does not use: one at a time, the leader last.
+    /// Defragment the members one at a time, the leader last.
     Defrag {
-        /// Also where little is gained, the only member, or while one is not well.
+        /// Defragment even if it frees little space, the cluster has only one member, or a member is unhealthy.
         #[arg(long)]
         force: bool,
     },
-    /// Take out a member whose machine is gone. Refused where the others cannot do without it.
+    /// Remove a member whose machine is gone. Fails if the remaining members would lose quorum.
     Remove {
-        /// Its name or its id.
+        /// Member name or ID.
         #[arg(value_name = "MEMBER")]
         member: String,
-        /// Also one that answers.
+        /// Remove the member even if it still responds.
         #[arg(long)]
         force: bool,
     },
-    /// Have machines hand over etcd's leadership if they have it. A reboot does so by itself.
+    /// Transfer etcd leadership away from a machine. A reboot does this automatically.
     ForfeitLeadership,
-    /// Save all of etcd's data, with every Secret in it, to a file, and check it.
+    /// Save an etcd snapshot to a file, and verify it. The snapshot contains all Secrets.
     Snapshot(SnapshotArgs),
-    /// List the copies that machines have taken by themselves, or get one.
+    /// List or download the automatic etcd backups.
     Backups(BackupsArgs),
-    /// Take a machine's member out of the cluster; the machine stays out until it is told to join.
+    /// Remove a machine from the etcd cluster. It stays out until you run `etcd join`.
     Leave {
-        /// Do not leave: set the machine's data aside, and join anew.
+        /// Instead of leaving, move the member's data aside and rejoin with an empty database.
         #[arg(long)]
         discard: bool,
-        /// Discard also the only data that is known.
+        /// Discard the data even if no other copy is known.
         #[arg(long, requires = "discard")]
         force: bool,
     },
-    /// Have a machine that has left join again. Calls off an order that is not carried out yet.
+    /// Rejoin etcd after `etcd leave`. Also cancels a pending etcd operation.
     Join,
-    /// After the quorum is lost: make a new cluster of old data, with one machine as its only member.
+    /// Recover from a lost quorum: restore etcd on one machine, as a single-member cluster.
     Recover(RecoverArgs),
 }
 
 /// What to do with alarms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AlarmsVerb {
-    /// Show them.
+    /// List the alarms.
     #[default]
     List,
-    /// Take them back. Refused while the cause of one lasts.
+    /// Disarm the alarms. Fails while the cause of an alarm remains.
     Disarm,
 }
 
@@ -81,10 +81,10 @@ pub struct AlarmsArgs {
     /// What to do.
     #[arg(value_name = "VERB", default_value = "list")]
     pub verb: AlarmsVerb,
-    /// Take them back whatever lasts.
+    /// Disarm the alarms even if their cause remains.
     #[arg(long)]
     pub force: bool,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub output: Output,
 }
@@ -92,10 +92,10 @@ pub struct AlarmsArgs {
 /// `etcd snapshot`.
 #[derive(Debug, Args)]
 pub struct SnapshotArgs {
-    /// The file.
+    /// Output file.
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
-    /// Replace a file that is there.
+    /// Overwrite an existing file.
     #[arg(long)]
     pub force: bool,
 }
@@ -107,7 +107,7 @@ pub struct BackupsArgs {
     /// What to do; without it they are listed.
     #[command(subcommand)]
     pub command: Option<BackupsCommand>,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub output: Output,
 }
@@ -115,15 +115,15 @@ pub struct BackupsArgs {
 /// `etcd backups …`.
 #[derive(Debug, Subcommand)]
 pub enum BackupsCommand {
-    /// Save one of them, with every Secret in it, to a file, and check it.
+    /// Download a backup to a file, and verify it. The backup contains all Secrets.
     Get {
-        /// Its name, as they are listed.
+        /// Backup name, as `etcd backups` lists it.
         #[arg(value_name = "NAME")]
         name: String,
-        /// The file.
+        /// Output file.
         #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
         file: PathBuf,
-        /// Replace a file that is there.
+        /// Overwrite an existing file.
         #[arg(long)]
         force: bool,
     },
@@ -132,18 +132,18 @@ pub enum BackupsCommand {
 /// `etcd recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// A snapshot that `etcd snapshot` has saved, or the name of one that `etcd backups` lists.
+    /// Restore this snapshot file, or the backup with this name in `etcd backups`.
     #[arg(long, value_name = "FILE|NAME", value_hint = ValueHint::FilePath,
         required_unless_present_any = ["from_data", "from_backup", "dry_run"],
         conflicts_with_all = ["from_data", "from_backup"])]
     pub from: Option<PathBuf>,
-    /// For one that was encrypted: the file with a private key that it was encrypted for.
+    /// Private key file that decrypts an encrypted backup.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "from")]
     pub identity: Option<PathBuf>,
-    /// No snapshot: the machine's own data.
+    /// Restore from the machine's own etcd data instead of a snapshot.
     #[arg(long)]
     pub from_data: bool,
-    /// Data that an earlier order has set aside on the machine, by that order's id. `--dry-run` lists them.
+    /// Restore the data that an earlier operation moved aside on the machine. Give that operation's ID, which --dry-run lists.
     #[arg(
         long = "from-backup",
         visible_alias = "from-aside",
@@ -151,14 +151,15 @@ pub struct RecoverArgs {
         conflicts_with = "from_data"
     )]
     pub from_backup: Option<String>,
-    /// Only explain what would be done, and what speaks against it.
+    /// Show the recovery steps and run the preflight checks, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Although others answer, or the snapshot is another cluster's. Every other member must be stopped: it would be a second cluster.
+    /// Recover even if other members respond, or the snapshot is from another cluster. Stop all other members first, or you will have two
+    /// clusters.
     #[arg(long)]
     pub force: bool,
-    /// Although Secrets in it are encrypted with a key that the machine's config does not have: its API server does not get ready
-    /// before it has that key.
+    /// Recover even if the machine's config lacks the key that encrypts the snapshot's Secrets. The API server is not ready until the
+    /// config has that key.
     #[arg(long)]
     pub without_key: bool,
 }

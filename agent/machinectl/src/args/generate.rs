@@ -12,29 +12,30 @@ use crate::time::lifetime;
 /// What to make.
 #[derive(Debug, Subcommand)]
 pub enum GenerateCommand {
-    /// Make a new cluster's secrets: authorities, keys and tokens. Keep them safe.
+    /// Generate the CAs, keys and tokens for a new cluster. Store the file securely.
     Secrets(SecretsArgs),
-    /// Make the configs of a cluster's machines, its secrets and an administrator's context.
+    /// Generate a cluster's machine configs, its secrets and an admin context.
     Config(Box<ConfigArgs>),
-    /// Make the bundle that lets a machine be enrolled without a code. It goes to the machine
-    /// before boot, as the systemd credential machined.enrolment.
+    /// Generate an enrolment bundle, so that a machine can be enrolled without its console code.
+    ///
+    /// Pass the bundle to the machine at boot, as the systemd credential machined.enrolment.
     Enrolment(EnrolmentArgs),
-    /// Print the JSON Schema of documents, for editors.
+    /// Print the JSON Schema of machine configs, for editors.
     Schema(SchemaArgs),
-    /// Make what Prometheus watches the machines with: its configuration, alerts, and a certificate of role reader.
+    /// Generate a Prometheus config, alert rules, and a client certificate with the reader role.
     Prometheus(PrometheusArgs),
 }
 
 /// `gen prometheus`.
 #[derive(Debug, Args)]
 pub struct PrometheusArgs {
-    /// The cluster's secrets.
+    /// Cluster secrets file.
     #[arg(long, value_name = "FILE", default_value = "secrets.yaml", value_hint = ValueHint::FilePath)]
     pub secrets: PathBuf,
-    /// The folder to write.
+    /// Output directory.
     #[arg(short, long, value_name = "DIR", default_value = "monitoring", value_hint = ValueHint::DirPath)]
     pub output: PathBuf,
-    /// How long the certificate lives, as in 90d.
+    /// Validity of the certificate, such as 90d.
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lifetime)]
     pub lifetime: Duration,
 }
@@ -42,19 +43,19 @@ pub struct PrometheusArgs {
 /// `gen secrets`.
 #[derive(Debug, Args)]
 pub struct SecretsArgs {
-    /// The file to write; `-` prints.
+    /// Output file. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", default_value = "secrets.yaml", value_hint = ValueHint::FilePath)]
     pub output: PathBuf,
-    /// Replace the file if it is there. Machines made from the old secrets are then lost.
+    /// Overwrite an existing file. You lose access to machines that use the old secrets.
     #[arg(long)]
     pub force: bool,
-    /// For an etcd outside the cluster: the certificate of the authority that vouches for its servers.
+    /// CA certificate of an external etcd cluster.
     #[arg(long, value_name = "FILE", requires_all = ["etcd_certificate", "etcd_key"], value_hint = ValueHint::FilePath)]
     pub etcd_ca: Option<PathBuf>,
-    /// What API servers show to it: a client certificate.
+    /// Client certificate that the API servers use for the external etcd.
     #[arg(long, value_name = "FILE", requires = "etcd_ca", value_hint = ValueHint::FilePath)]
     pub etcd_certificate: Option<PathBuf>,
-    /// Its private key.
+    /// Private key of that client certificate.
     #[arg(long, value_name = "FILE", requires = "etcd_ca", value_hint = ValueHint::FilePath)]
     pub etcd_key: Option<PathBuf>,
 }
@@ -62,7 +63,7 @@ pub struct SecretsArgs {
 /// `gen schema`.
 #[derive(Debug, Args)]
 pub struct SchemaArgs {
-    /// The file to write; `-` prints.
+    /// Output file. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", default_value = "-", value_hint = ValueHint::FilePath)]
     pub output: PathBuf,
 }
@@ -70,22 +71,22 @@ pub struct SchemaArgs {
 /// `gen enrolment`.
 #[derive(Debug, Args)]
 pub struct EnrolmentArgs {
-    /// The machine's name, as its config will say.
+    /// Hostname that the machine's config will set.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// The cluster's secrets.
+    /// Cluster secrets file.
     #[arg(long, value_name = "FILE", default_value = "secrets.yaml", value_hint = ValueHint::FilePath)]
     pub secrets: PathBuf,
-    /// An address that the machine will be reached at. May be repeated.
+    /// IP address at which you will reach the machine. May be repeated.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub ip: Vec<IpAddr>,
-    /// How long it is good for.
+    /// Validity of the bundle.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = lifetime)]
     pub ttl: Duration,
-    /// The file to write; without it NAME.enrolment. `-` prints.
+    /// Output file. Defaults to NAME.enrolment. Use `-` for stdout.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub output: Option<PathBuf>,
-    /// Replace the file if it is there.
+    /// Overwrite an existing file.
     #[arg(long)]
     pub force: bool,
 }
@@ -93,18 +94,17 @@ pub struct EnrolmentArgs {
 /// `gen config`.
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
-    /// The cluster's name.
+    /// Cluster name.
     #[arg(long, value_name = "NAME")]
     pub name: String,
-    /// Where everyone reaches the Kubernetes API: HOST[:PORT]. Without it the virtual IP, or what the folder's configs
-    /// say.
+    /// Kubernetes API endpoint, as HOST[:PORT]. Defaults to the virtual IP, or to the endpoint of the existing configs in the output
+    /// directory.
     #[arg(long, value_name = "ENDPOINT")]
     pub endpoint: Option<String>,
-    /// An unused address of the machines' network: one control plane at a time holds it.
+    /// Virtual IP that the control planes share. Must be an unused address on their network.
     #[arg(long, value_name = "ADDRESS")]
     pub virtual_ip: Option<String>,
-    /// Control plane machines: HOSTNAME or HOSTNAME=ADDRESS, separated by commas.
-    /// None are needed for further workers of a cluster that there is.
+    /// Control planes, as a comma-separated list of HOSTNAME or HOSTNAME=ADDRESS. Omit this when you add workers to an existing cluster.
     #[arg(
         long,
         value_name = "NODES", num_args = 1..,
@@ -112,8 +112,7 @@ pub struct ConfigArgs {
         required_unless_present_any = ["workers", "etcd_nodes"]
     )]
     pub control_planes: Vec<String>,
-    /// Machines of role etcd, where members of etcd are on machines of their own: HOSTNAME=ADDRESS,
-    /// separated by commas.
+    /// Dedicated etcd machines, as a comma-separated list of HOSTNAME=ADDRESS.
     #[arg(
         long,
         value_name = "NODES", num_args = 1..,
@@ -121,8 +120,7 @@ pub struct ConfigArgs {
         conflicts_with_all = ["etcd_endpoints", "etcd_run_as"]
     )]
     pub etcd_nodes: Vec<String>,
-    /// Addresses of machines of role etcd that the cluster has already, separated by commas: for further
-    /// machines of it.
+    /// Comma-separated addresses of the cluster's existing dedicated etcd machines. Use this when you add machines to such a cluster.
     #[arg(
         long,
         value_name = "ADDRESSES",
@@ -131,70 +129,70 @@ pub struct ConfigArgs {
         conflicts_with_all = ["etcd_endpoints", "etcd_run_as"]
     )]
     pub etcd_members: Vec<String>,
-    /// Workers: HOSTNAME or HOSTNAME=ADDRESS, separated by commas.
+    /// Workers, as a comma-separated list of HOSTNAME or HOSTNAME=ADDRESS.
     #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',')]
     pub workers: Vec<String>,
-    /// The Kubernetes version. Without it the folder's configs' own, as with all that machines of a cluster share.
+    /// Kubernetes version. Defaults to that of the existing configs, like every cluster-wide setting.
     #[arg(
         long,
         value_name = "VERSION",
         help = format!(
-            "The Kubernetes version; without it that of the configs in the folder, else {}",
+            "Kubernetes version. Defaults to that of the existing configs in the output directory, or else {}",
             KubernetesVersion::NEWEST
         )
     )]
     pub kubernetes_version: Option<String>,
-    /// Further names of the API servers' and machine APIs' certificates.
+    /// Extra subject alternative names for the API server and machine API certificates.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub cert_sans: Vec<String>,
-    /// The range of pod addresses.
+    /// Pod subnet.
     #[arg(long, value_name = "CIDR")]
     pub pod_subnet: Option<String>,
-    /// The range of service addresses.
+    /// Service subnet.
     #[arg(long, value_name = "CIDR")]
     pub service_subnet: Option<String>,
-    /// The domain of services and pods.
+    /// Cluster DNS domain.
     #[arg(long, value_name = "DOMAIN")]
     pub dns_domain: Option<String>,
-    /// The subnets a node's own address is chosen from.
+    /// Subnets from which each machine chooses its node IP.
     #[arg(long, value_name = "CIDRS", value_delimiter = ',')]
     pub node_subnets: Vec<String>,
-    /// bridge (built in) or none.
+    /// Pod network: `bridge` for the built-in network, or `none` to install your own.
     #[arg(long, value_name = "TYPE")]
     pub network_addon: Option<String>,
-    /// embedded, or a registry prefix to take component images from.
+    /// Source of the Kubernetes component images: `embedded`, or a registry prefix.
     #[arg(long, value_name = "SOURCE")]
     pub image: Option<String>,
-    /// Let pods be scheduled on control plane machines.
+    /// Allow workloads on the control planes.
     #[arg(long)]
     pub allow_scheduling_on_control_planes: bool,
-    /// An etcd outside the cluster: https://HOST:PORT of its members, separated by commas. The secrets
-    /// have to hold a client of it, see gen secrets.
+    /// Comma-separated https://HOST:PORT endpoints of an external etcd cluster. The secrets must include an etcd client certificate; see
+    /// `gen secrets`.
     #[arg(long, value_name = "URLS", value_delimiter = ',', requires = "secrets")]
     pub etcd_endpoints: Vec<String>,
-    /// As what members of etcd run on the control planes: pod (static pods) or unit (etcd.service).
+    /// How etcd runs on the control planes: `pod` for a static pod, or `unit` for etcd.service.
     #[arg(long, value_name = "FORM")]
     pub etcd_run_as: Option<String>,
-    /// A file with a part of a MachineConfig that goes over what is made: static addresses, mirrors, anything. MACHINE is a
-    /// machine's name or its role; without it the file is for all. May be repeated. Lists are replaced, null takes away.
+    /// Merge this partial MachineConfig into the generated configs. MACHINE is a hostname or a role, and defaults to all machines. Lists
+    /// are replaced, and null removes a field. May be repeated.
     #[arg(long = "patch", value_name = "[MACHINE=]FILE", value_hint = ValueHint::FilePath)]
     pub patches: Vec<String>,
-    /// A field of the MachineConfig whose text is in a file, as in cluster.apiServer.auditPolicy=audit.yaml. May be repeated.
+    /// Set a config field to the content of a file, such as cluster.apiServer.auditPolicy=audit.yaml. May be repeated.
     #[arg(long, value_name = "FIELD=FILE")]
     pub set_file: Vec<String>,
-    /// A file with manifests that are applied once the cluster is up. May be repeated.
+    /// Kubernetes manifests to apply once the cluster is up. May be repeated.
     #[arg(long = "manifest", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub manifests: Vec<PathBuf>,
-    /// Existing secrets to use; without it new ones are made.
+    /// Use this cluster secrets file instead of generating new secrets.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// The folder to write into; without it the cluster's name.
+    /// Output directory. Defaults to the cluster name.
     #[arg(short, long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub output: Option<PathBuf>,
     /// Do not add a context to the contexts file.
     #[arg(long)]
     pub no_context: bool,
-    /// Replace configs and a context that are there; the old files are kept beside the new ones. Never replaces secrets.
+    /// Overwrite existing configs and the context, and keep backups of the old files. Secrets are never overwritten.
     #[arg(long)]
     pub force: bool,
 }

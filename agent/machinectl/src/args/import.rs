@@ -8,16 +8,15 @@ use machine_config::KubernetesVersion;
 /// What to import.
 #[derive(Debug, Subcommand)]
 pub enum ImportCommand {
-    /// Turn kubeadm's documents into the config of one machine, and list what has no counterpart.
+    /// Convert kubeadm configuration into one machine's config.
     ///
-    /// Read are InitConfiguration, JoinConfiguration, ClusterConfiguration (v1beta1 to v1beta4) and
-    /// KubeletConfiguration. What is left out of the config is listed on standard error, each with
-    /// its place, why, and what to do instead.
+    /// Reads InitConfiguration, JoinConfiguration, ClusterConfiguration (v1beta1 to v1beta4) and KubeletConfiguration. Each setting that
+    /// cannot be converted is listed on stderr, with its location, the reason and an alternative.
     Kubeadm(Box<KubeadmArgs>),
-    /// Turn the machine config of one Talos machine into ours, and list what has no counterpart.
+    /// Convert a Talos machine config, and list the settings that cannot be converted.
     ///
-    /// Read is the v1alpha1 document with machine and cluster, as talosctl gen config writes it, with the documents beside it.
-    /// Patches may come as files of their own. Keys and tokens are not taken over: it makes a new cluster of the same kind.
+    /// Reads the v1alpha1 document that `talosctl gen config` writes, and the other documents in its file. Patches may be separate files.
+    /// Keys and tokens are not imported, so the result is for a new cluster.
     Talos(Box<TalosArgs>),
 }
 
@@ -33,14 +32,13 @@ pub enum MachineRole {
 /// Where an imported config goes, and whose it is.
 #[derive(Debug, Args)]
 pub struct PlaceArgs {
-    /// The cluster's secrets; without it those in the folder, or new ones for a control plane.
+    /// Cluster secrets file. Defaults to the secrets in the output directory. For a control plane, missing secrets are generated.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// The folder to write into; without it the cluster's name. `-` prints the config, without
-    /// secrets.
+    /// Output directory. Defaults to the cluster name. Use `-` to print the config without secrets.
     #[arg(short, long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub output: Option<PathBuf>,
-    /// Replace a config that is there; the old file is kept beside it. Never replaces secrets.
+    /// Overwrite an existing config, and keep a backup of the old file. Secrets are never overwritten.
     #[arg(long)]
     pub force: bool,
 }
@@ -48,22 +46,22 @@ pub struct PlaceArgs {
 /// `import talos`.
 #[derive(Debug, Args)]
 pub struct TalosArgs {
-    /// The machine config, and patches of it in the order in which they hold; `-` is standard input.
+    /// Talos machine config, followed by its patches in the order in which they apply. Use `-` for stdin.
     #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
-    /// The machine's name; without it machine.network.hostname.
+    /// Hostname. Defaults to machine.network.hostname.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
-    /// The cluster's name; without it clusterName.
+    /// Cluster name. Defaults to clusterName.
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Where everyone reaches the Kubernetes API: HOST[:PORT]; without it controlPlane.endpoint.
+    /// Kubernetes API endpoint, as HOST[:PORT]. Defaults to controlPlane.endpoint.
     #[arg(long, value_name = "ENDPOINT")]
     pub endpoint: Option<String>,
-    /// The Kubernetes version; without it that of the images.
+    /// Kubernetes version. Defaults to the version of the config's images.
     #[arg(long, value_name = "VERSION")]
     pub kubernetes_version: Option<String>,
-    /// bridge (built in) or none.
+    /// Pod network: `bridge` for the built-in network, or `none` to install your own.
     #[arg(long, value_name = "TYPE")]
     pub network_addon: Option<String>,
     /// Where it goes.
@@ -93,44 +91,43 @@ impl From<TalosArgs> for KubeadmArgs {
 /// `import kubeadm`.
 #[derive(Debug, Args)]
 pub struct KubeadmArgs {
-    /// Files with kubeadm's documents; `-` is standard input. Together they are about one machine.
+    /// kubeadm configuration files for one machine. Use `-` for stdin.
     #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
-    /// The machine's name; without it nodeRegistration.name.
+    /// Hostname. Defaults to nodeRegistration.name.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
-    /// What the machine is for; without it what an InitConfiguration or JoinConfiguration says.
+    /// The machine's role. Defaults to the role that the InitConfiguration or JoinConfiguration implies.
     #[arg(long, value_name = "ROLE")]
     pub role: Option<MachineRole>,
-    /// The cluster's name; without it clusterName.
+    /// Cluster name. Defaults to clusterName.
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Where everyone reaches the Kubernetes API: HOST[:PORT]; without it controlPlaneEndpoint, or
-    /// where kubeadm would look.
+    /// Kubernetes API endpoint, as HOST[:PORT]. Defaults to controlPlaneEndpoint, or to the address that kubeadm would use.
     #[arg(long, value_name = "ENDPOINT")]
     pub endpoint: Option<String>,
     /// The Kubernetes version; without it kubernetesVersion.
     #[arg(
         long,
         value_name = "VERSION",
-        help = format!("The Kubernetes version, as {}; without it kubernetesVersion", KubernetesVersion::NEWEST)
+        help = format!("Kubernetes version, such as {}. Defaults to kubernetesVersion", KubernetesVersion::NEWEST)
     )]
     pub kubernetes_version: Option<String>,
-    /// embedded, or a registry prefix to take component images from; without it imageRepository if
-    /// that is not kubeadm's default.
+    /// Source of the Kubernetes component images: `embedded`, or a registry prefix. Defaults to imageRepository, unless that is kubeadm's
+    /// default.
     #[arg(long, value_name = "SOURCE")]
     pub image: Option<String>,
-    /// bridge (built in) or none. kubeadm installs no pod network.
+    /// Pod network: `bridge` for the built-in network, or `none` to install your own. kubeadm installs no pod network.
     #[arg(long, value_name = "TYPE")]
     pub network_addon: Option<String>,
-    /// The range of pod addresses; without it podSubnet.
+    /// Pod subnet. Defaults to podSubnet.
     #[arg(long, value_name = "CIDR")]
     pub pod_subnet: Option<String>,
-    /// The endpoint's address, where control planes hold it by turns, as they did by kube-vip or keepalived.
+    /// Virtual IP that the control planes share, if the old cluster used kube-vip or keepalived for its endpoint.
     #[arg(long, value_name = "ADDRESS")]
     pub virtual_ip: Option<String>,
-    /// What is in a file that an argument names, as an audit policy: its path on the old machine, and where it is now. May be
-    /// repeated.
+    /// Include a file that a component's flag refers to, such as an audit policy. PATH is its path on the old machine, and FILE is your
+    /// local copy. May be repeated.
     #[arg(long = "file", value_name = "PATH=FILE")]
     pub brought: Vec<String>,
     /// Where it goes.

@@ -11,37 +11,37 @@ use crate::time::{duration, lifetime};
 /// `install`.
 #[derive(Debug, Args)]
 pub struct InstallArgs {
-    /// The machine's config. May be repeated: each goes to the machine of its hostname. Without any, disks are listed and
-    /// nothing is written.
+    /// Machine config file. May be repeated: each config is sent to the machine with that hostname. Without a config, the command only
+    /// lists the disks.
     #[arg(short, long = "file", value_name = "FILE", num_args = 1.., value_hint = ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
-    /// A file with the secrets, where the configs do not hold them.
+    /// Cluster secrets file, if the machine config does not include the secrets.
     #[arg(long, value_name = "FILE", requires = "files", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// The disk, in place of the config's machine.install.disk: a device, or what is to fit, as in
-    /// serial=S64GNX0T,size=480GB. One that has data is overwritten only where its serial or wwn is said.
+    /// Install disk, overriding machine.install.disk: a device path, or a selector such as serial=S64GNX0T,size=480GB. A disk with data is
+    /// overwritten only if you select it by serial or wwn.
     #[arg(long, value_name = "DISK", requires = "files")]
     pub disk: Option<String>,
-    /// The code on the console of a machine whose medium has no enrolment bundle. It is asked for where the value is `-`.
+    /// Enrolment code from the machine's console, if the installer image has no enrolment bundle. Use `-` to be prompted.
     #[arg(long, value_name = "CODE")]
     pub code: Option<String>,
-    /// A folder with what the machines' serial ports have said: NAME.log for each. Where a machine is and its code are read there, so that
-    /// many without an enrolment bundle go at once.
+    /// Directory with a serial console log, NAME.log, for each machine. Addresses and enrolment codes are read from these logs, so that
+    /// many machines can be installed without an enrolment bundle.
     #[arg(long, value_name = "DIR", requires = "files", conflicts_with = "code", value_hint = ValueHint::DirPath)]
     pub consoles: Option<PathBuf>,
-    /// Allow a hostname other than the machine's name.
+    /// Allow a config whose hostname differs from the name given with -n.
     #[arg(long)]
     pub rename: bool,
-    /// Show which disk it would be, and write nothing.
+    /// Show the disk that would be used, without writing to it.
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
-    /// Wait until the machine has started from its disk and its config is in effect.
+    /// Wait until the machine has booted from its disk and applied its config.
     #[arg(long, requires = "files")]
     pub wait: bool,
-    /// How long to wait at most, for the install and with --wait for what follows.
+    /// Maximum time to wait for the install and, with --wait, for the first boot.
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
     pub timeout: Duration,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub output: Output,
 }
@@ -49,33 +49,33 @@ pub struct InstallArgs {
 /// `media`.
 #[derive(Debug, Args)]
 pub struct MediaArgs {
-    /// The medium as it was built or downloaded: medium.iso for sticks and drives, medium.efi for PXE and HTTP boot.
+    /// Base installer image: medium.iso for USB sticks and optical drives, or medium.efi for PXE and HTTP boot.
     #[arg(long, value_name = "FILE", env = "MACHINED_MEDIUM", value_hint = ValueHint::FilePath)]
     pub image: PathBuf,
-    /// The file to write.
+    /// Output file.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub output: PathBuf,
-    /// The cluster's secrets: machines that start from the medium are then enrolled without a code.
+    /// Cluster secrets file. Adds an enrolment bundle, so that machines need no console code.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub secrets: Option<PathBuf>,
-    /// How long they are.
+    /// Validity of the enrolment bundle.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = lifetime, requires = "secrets")]
     pub ttl: Duration,
-    /// A machine's config, by which it installs itself without being asked. Of several, each with the machine that it is
-    /// for: FILE=SERIAL, its UUID or the hardware address of a card.
+    /// Machine config for an unattended install. With several configs, append each machine's serial number, UUID or MAC address, as in
+    /// FILE=SERIAL.
     #[arg(long = "machine", value_name = "FILE[=MACHINE]")]
     pub machines: Vec<String>,
-    /// Machines that start from it and have an earlier version on their disk get this one, unasked. Their config and data stay.
+    /// Reinstall the OS, without confirmation, on machines that have an earlier version on their disk. Their config and data are kept.
     #[arg(long)]
     pub renew: bool,
-    /// With --renew, also replace a later version. Remove the medium afterwards, or it undoes the next upgrade.
+    /// With --renew, also replace a later version. Remove the installer afterwards, or it undoes the next upgrade.
     #[arg(long, requires = "renew")]
     pub downgrade: bool,
-    /// Put secrets onto an image for PXE and HTTP boot although boot servers give it to everybody who asks: only machines that may have
-    /// them reach yours.
+    /// Allow secrets in a PXE or HTTP boot image. A boot server gives the image to any client, so use this only if every client on that
+    /// network is trusted.
     #[arg(long)]
     pub closed_network: bool,
-    /// Replace the file if it is there.
+    /// Overwrite an existing file.
     #[arg(long)]
     pub force: bool,
 }

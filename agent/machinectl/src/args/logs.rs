@@ -7,16 +7,16 @@ use super::Output;
 /// `events`.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
-    /// Stay and show what comes.
+    /// Keep streaming new entries.
     #[arg(short, long)]
     pub follow: bool,
-    /// Start at this event's number; without it at the oldest that is kept.
+    /// Start at this event number. Defaults to the oldest stored event.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub from: u64,
-    /// Only this kind: config, stage, action, order, condition, audit, hardware, install or upgrade.
+    /// Show only this kind of event: config, stage, action, order, condition, audit, hardware, install or upgrade.
     #[arg(long, value_name = "KIND")]
     pub kind: Option<String>,
-    /// How to print; json prints one object a line.
+    /// Output format. `json` prints one object per line.
     #[command(flatten)]
     pub output: Output,
 }
@@ -24,23 +24,23 @@ pub struct EventsArgs {
 /// `logs`.
 #[derive(Debug, Args)]
 pub struct LogsArgs {
-    /// The unit, such as kubelet; without it everything.
+    /// systemd unit, such as kubelet. Defaults to all units.
     #[arg(value_name = "UNIT", default_value = "")]
     pub unit: String,
-    /// Stay and show what comes.
+    /// Keep streaming new entries.
     #[arg(short, long)]
     pub follow: bool,
-    /// Only lines since then: 10m, or an RFC 3339 time.
+    /// Show only lines newer than a duration such as 10m, or an RFC 3339 time.
     #[arg(long, value_name = "WHEN")]
     pub since: Option<String>,
-    /// Only the newest lines.
+    /// Show only the last N lines.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub tail: u32,
-    /// The boot: 0 is this one, -1 the one before.
+    /// Boot to show: 0 is the current boot, and -1 the previous boot.
     #[arg(short, long, value_name = "N", default_value_t = 0, allow_negative_numbers = true,
         value_parser = clap::value_parser!(i32).range(..=0))]
     pub boot: i32,
-    /// Leave secrets in, which machines take out otherwise: for the role admin.
+    /// Do not redact secrets. Requires the admin role.
     #[arg(long)]
     pub raw: bool,
 }

@@ -13,8 +13,8 @@ const DEFAULT_BUDGET_SECONDS: u32 = 600;
 /// How long a drain waits.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct DrainArgs {
-    /// The least time that each pod gets to stop. Without --budget-timeout or --max-grace-period this is a hard limit: the machine
-    /// then goes down regardless of PodDisruptionBudgets and grace periods. [default: 1m, not a hard limit]
+    /// Minimum time that each pod gets to stop. Without --budget-timeout or --max-grace-period this is a hard limit: the machine then goes
+    /// down regardless of PodDisruptionBudgets and grace periods. [default: 1m, not a hard limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub drain_timeout: Option<Duration>,
     /// How much longer than --drain-timeout to retry evictions that a PodDisruptionBudget or a webhook refuses. After that the
@@ -85,7 +85,7 @@ pub struct PowerArgs {
     /// How long the drain waits.
     #[command(flatten)]
     pub drain: DrainArgs,
-    /// Ask no pod to leave, and let etcd lose its quorum: go down at once, several machines together.
+    /// Skip the drain, and take all machines down at once. etcd may lose quorum.
     #[arg(long)]
     pub force: bool,
 }
@@ -110,8 +110,7 @@ pub struct RebootArgs {
     /// List the pods that would be evicted, and change nothing.
     #[arg(long, conflicts_with = "force")]
     pub dry_run: bool,
-    /// Wait until it has booted and is well, and show progress on standard error. Several machines
-    /// are always waited for: they go one after the other, in the order given.
+    /// Wait until the machine has booted and is healthy, and print progress to stderr. With several machines, the command always waits.
     #[arg(long, conflicts_with = "force")]
     pub wait: bool,
     /// How long to wait for each machine. [default: the longest possible drain plus 15m]

@@ -11,16 +11,16 @@ use crate::time::duration;
 pub enum Wiped {
     /// Configs, keys, logs, containers and local backups.
     State,
-    /// etcd's data, on whichever disk. The machine leaves etcd before, and its node is deleted.
+    /// etcd's data, on any disk. The machine first leaves etcd, and its Node object is deleted.
     Etcd,
-    /// Both, and all other local disks except USB disks and pods' CSI volumes.
+    /// The state and etcd's data, and all other local disks except USB disks and pods' CSI volumes.
     Everything,
 }
 
 /// `reset`.
 #[derive(Debug, Clone, Args)]
 pub struct ResetArgs {
-    /// What is wiped. The system itself stays on its disk.
+    /// Data to wipe. The OS stays installed.
     #[arg(
         long,
         value_name = "WHAT",
@@ -28,13 +28,13 @@ pub struct ResetArgs {
         default_value = "state,etcd"
     )]
     pub wipe: Vec<Wiped>,
-    /// A further disk to wipe whole, by its serial number or WWN. May be repeated.
+    /// Also wipe this whole disk, given by serial number or WWN. May be repeated.
     #[arg(long = "disk", value_name = "SERIAL", value_delimiter = ',')]
     pub disks: Vec<String>,
     /// Remove signatures and partitions only, and overwrite nothing else: keys and data can be recovered from the disks.
     #[arg(long)]
     pub quick: bool,
-    /// List what would be lost and what speaks against it, and change nothing.
+    /// List the data that would be lost and run the preflight checks, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation.
@@ -43,13 +43,13 @@ pub struct ResetArgs {
     /// How long the drain waits.
     #[command(flatten)]
     pub drain: super::DrainArgs,
-    /// Neither drain nor leave etcd: for a cluster that is gone, and for its last member.
+    /// Skip the drain, and do not leave etcd. Use this if the cluster is gone, or for its last etcd member.
     #[arg(long)]
     pub force: bool,
     /// How long to wait for each machine to go down. [default: the longest possible drain plus 20m]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,
-    /// How to print.
+    /// Output format.
     #[command(flatten)]
     pub output: super::Output,
 }

@@ -7,25 +7,27 @@ use clap::{Args, Subcommand, ValueHint};
 /// What to replace.
 #[derive(Debug, Subcommand)]
 pub enum RotateCommand {
-    /// Replace the key that encrypts Kubernetes Secrets inside etcd. It takes three steps. Each call takes the next one in a
-    /// folder's secrets and configs, and says what to do before the call after it.
+    /// Rotate the key that encrypts Kubernetes Secrets in etcd.
+    ///
+    /// The rotation has three steps. Each run makes the next step in the directory's secrets and configs, and prints what to do before the
+    /// following run.
     EncryptionKey(EncryptionKeyArgs),
 }
 
 /// `rotate encryption-key`.
 #[derive(Debug, Args)]
 pub struct EncryptionKeyArgs {
-    /// The folder with the cluster's secrets.yaml and its machines' configs.
+    /// Directory with the cluster's secrets.yaml and machine configs.
     #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
-    /// For the last step: all Secrets were written anew, and the key of before may be forgotten.
+    /// Confirm that all Secrets have been rewritten, so that the last step may remove the old key.
     #[arg(long)]
     pub rewritten: bool,
-    /// Take the last step back, as where machines refuse it because the one before did not reach them.
+    /// Undo the last step, for example if machines refuse it because they missed the step before.
     #[arg(long, conflicts_with = "rewritten")]
     pub back: bool,
-    /// No step: control planes also read with a key that is gone, for etcd's data from before. It is in the secrets.yaml.oldN that
-    /// the change of the key has left. The last step ends that.
+    /// Let the control planes also decrypt with a retired key, to read a restored snapshot. FILE is the secrets.yaml.oldN that the
+    /// rotation left. The rotation's last step removes that key again.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with_all = ["rewritten", "back"])]
     pub read_with: Option<PathBuf>,
 }

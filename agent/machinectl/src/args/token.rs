@@ -10,17 +10,17 @@ use crate::time::duration;
 /// `token …`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a bootstrap token and print it, or the command that a node joins with.
+    /// Create a bootstrap token, and print the token or a `kubeadm join` command.
     Create(CreateTokenArgs),
-    /// List the cluster's bootstrap tokens, without what is secret of them.
+    /// List the bootstrap tokens, without their secrets.
     List {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Delete bootstrap tokens. Nodes that have joined by them stay.
+    /// Delete bootstrap tokens. Nodes that have already joined are not affected.
     Delete {
-        /// Their ids, which are the tokens' first six characters.
+        /// Token IDs. An ID is the first six characters of a token.
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
@@ -29,9 +29,9 @@ pub enum TokenCommand {
 /// What a token is good for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TokenUsage {
-    /// To show a joining node that the cluster is the right one.
+    /// Lets a joining node verify the cluster.
     Signing,
-    /// To ask for a node's certificate.
+    /// Lets a joining node request its certificate.
     Authentication,
 }
 
@@ -48,27 +48,26 @@ impl TokenUsage {
 /// `token create`.
 #[derive(Debug, Args)]
 pub struct CreateTokenArgs {
-    /// The token, such as abcdef.0123456789abcdef; `-` asks for it, which keeps it out of the
-    /// shell's history. Without it the machine makes one.
+    /// Token to create, such as abcdef.0123456789abcdef. Use `-` to be prompted, which keeps the token out of your shell history. Defaults
+    /// to a random token.
     #[arg(value_name = "TOKEN")]
     pub token: Option<String>,
-    /// How long until it expires. 0 is never: whoever finds such a token can join nodes for ever.
+    /// Time until the token expires. With 0 it never expires, and anyone who finds it can join nodes indefinitely.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
     pub ttl: Duration,
-    /// What it is for: a line for people.
+    /// Description of the token's purpose.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub description: String,
-    /// What it is good for; without it both.
+    /// Allowed usages. Defaults to both.
     #[arg(long, value_name = "USAGES", value_delimiter = ',')]
     pub usages: Vec<TokenUsage>,
-    /// The groups that its bearer is in: system:bootstrappers:NAME. Without it the one that may
-    /// join nodes.
+    /// Groups that the token authenticates as, each system:bootstrappers:NAME. Defaults to the group that may join nodes.
     #[arg(long, value_name = "GROUPS", value_delimiter = ',')]
     pub groups: Vec<String>,
-    /// Print the `kubeadm join` command with it instead of the token alone.
+    /// Print a complete `kubeadm join` command instead of only the token.
     #[arg(long)]
     pub print_join_command: bool,
-    /// How to print; as a table the token, or the command, alone.
+    /// Output format. `table` prints only the token or the command.
     #[command(flatten)]
     pub output: Output,
 }

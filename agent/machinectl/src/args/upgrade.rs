@@ -11,16 +11,16 @@ use crate::time::duration;
 /// `upgrade`.
 #[derive(Debug, Clone, Args)]
 pub struct UpgradeArgs {
-    /// The release: a file, or its URL.
+    /// Release file or URL.
     #[arg(value_name = "RELEASE", value_hint = ValueHint::FilePath)]
     pub release: PathBuf,
-    /// The file's SHA-256, as whoever offers the release tells it. A URL needs it.
+    /// Expected SHA-256 of the release file. Required with a URL.
     #[arg(long, value_name = "SHA256")]
     pub digest: Option<String>,
     /// Confirm that the release may be older than the running version. Without this, a downgrade prints a warning.
     #[arg(long)]
     pub downgrade: bool,
-    /// Say what speaks against it on each machine, and do nothing.
+    /// Run the preflight checks on each machine, without upgrading.
     #[arg(long)]
     pub dry_run: bool,
     /// How machines go down.

@@ -10,29 +10,29 @@ use crate::args::Output;
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Boot virtual machines, enrol them, and wait until all are Ready nodes.
+    /// Create a local cluster, and wait until all nodes are Ready.
     Create(CreateArgs),
-    /// Cut the power of its machines, or of one of them.
+    /// Power off one or all machines of a local cluster, without a clean shutdown.
     Stop {
-        /// The cluster.
+        /// Cluster name.
         #[arg(value_name = "NAME")]
         name: String,
-        /// The machine; without it all of them.
+        /// Machine name. Defaults to all machines.
         #[arg(value_name = "MACHINE")]
         machine: Option<String>,
     },
-    /// Power machines on again.
+    /// Power on the machines of a local cluster.
     Start(StartArgs),
     /// List local clusters.
     List {
-        /// How to print.
+        /// Output format.
         #[command(flatten)]
         output: Output,
     },
-    /// Remove a local cluster: its virtual machines, disks, secrets and context.
+    /// Delete a local cluster, with its virtual machines, disks, secrets and context.
     #[command(aliases = ["delete", "remove", "rm"])]
     Destroy {
-        /// The cluster.
+        /// Cluster name.
         #[arg(value_name = "NAME", default_value = "local")]
         name: String,
     },
@@ -41,22 +41,22 @@ pub enum ClusterCommand {
 /// `cluster create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// The cluster's name, and its context's.
+    /// Name of the cluster and of its context.
     #[arg(value_name = "NAME", default_value = "local")]
     pub name: String,
-    /// The image: a folder with vmlinuz, initrd, disk.raw and cmdline, a .tar.gz of these, or the URL of one.
+    /// Node image: a directory with vmlinuz, initrd, disk.raw and cmdline, a .tar.gz of these files, or the URL of a .tar.gz.
     #[arg(long, value_name = "IMAGE", env = "MACHINED_IMAGE", value_hint = ValueHint::AnyPath)]
     pub image: PathBuf,
-    /// What a .tar.gz has to be: sha256: and 64 digits. Needed with a URL.
+    /// Expected digest of the .tar.gz, as sha256:HEX. Required with a URL.
     #[arg(long, value_name = "DIGEST")]
     pub image_digest: Option<String>,
-    /// How many control plane machines. Odd is better: two lose their cluster when either of them dies.
+    /// Number of control planes. Prefer an odd number: two control planes lose quorum if either fails.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub control_planes: u8,
-    /// How many workers, besides them.
+    /// Number of workers.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=20))]
     pub workers: u8,
-    /// One of the image's Kubernetes versions, such as v1.36; without it the newest. A rollout raises an older one.
+    /// Kubernetes version, such as v1.36, if the image has several. Defaults to the newest. A rollout can upgrade it later.
     #[arg(long, value_name = "VERSION")]
     pub kubernetes_version: Option<String>,
     /// What each machine has.
@@ -68,14 +68,14 @@ pub struct CreateArgs {
 #[derive(Clone, Debug, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Size {
-    /// Memory of a machine, in MiB.
+    /// Memory per machine, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1024..))]
     pub memory: u32,
-    /// Processors of a machine. [default: 2, or 1 where it is emulated]
+    /// CPUs per machine. [default: 2, or 1 without KVM]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpus: Option<u8>,
-    /// Disk of a machine, in GiB. It takes room only as it fills.
+    /// Disk size per machine, in GiB. The disk image is sparse.
     #[arg(long, value_name = "GIB", default_value_t = 12, value_parser = clap::value_parser!(u16).range(8..))]
     pub disk: u16,
     /// Boot the machines from their own disks through UEFI firmware, as servers do, so that they can be upgraded. By default QEMU
@@ -88,14 +88,14 @@ pub struct Size {
 /// `cluster start`.
 #[derive(Debug, Args)]
 pub struct StartArgs {
-    /// The cluster.
+    /// Cluster name.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// The machine; without it all that are off.
+    /// Machine name. Defaults to all stopped machines.
     #[arg(value_name = "MACHINE")]
     pub machine: Option<String>,
-    /// On an empty disk, as a machine that was replaced: it is enrolled with its own config again, and
-    /// waited for until its node is Ready.
+    /// Start the machine on an empty disk, as if it had been replaced. The command applies its config again, and waits until the node is
+    /// Ready.
     #[arg(long, requires = "machine")]
     pub wipe: bool,
 }
