@@ -8,46 +8,45 @@ pub struct ProveRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProveResponse {
-    /// The same, over "machined enrolment machine": the client checks it before
-    /// it sends a byte of config.
+    /// As in ProveRequest, but over "machined enrolment machine". The client must verify this proof before it sends a
+    /// config.
     #[prost(bytes = "vec", tag = "1")]
     pub proof: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnrolRequest {
-    /// The document stream: MachineConfig and secrets, YAML, at most 1 MiB.
+    /// The MachineConfig and the secrets, as a YAML stream of at most 1 MiB.
     #[prost(bytes = "vec", tag = "1")]
     pub document: ::prost::alloc::vec::Vec<u8>,
-    /// Check only; nothing is stored.
+    /// Validate the config without storing it.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
-    /// The sender's wall clock, milliseconds since the epoch: where it and the
-    /// machine's are more than a day apart, the machine says so. 0: not told.
+    /// The client's current time. The machine reports a difference of more than a day from its own clock. 0 if not set.
     #[prost(int64, tag = "3")]
     pub sent_ms: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnrolResponse {
-    /// The generation the config became: 1. 0 for a dry run.
+    /// The config's generation, which is 1. 0 for a dry run.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallRequest {
-    /// As in EnrolRequest. Empty: only tell which disks there are.
+    /// As in EnrolRequest. If empty, the call only lists the disks.
     #[prost(bytes = "vec", tag = "1")]
     pub document: ::prost::alloc::vec::Vec<u8>,
-    /// In place of the document's machine.install.disk.
+    /// Overrides the config's machine.install.disk.
     #[prost(message, optional, tag = "2")]
     pub disk: ::core::option::Option<DiskSelector>,
-    /// Tell which disk it would be; nothing is written.
+    /// Report the disk that would be used, without writing to it.
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
     /// As in EnrolRequest.
     #[prost(int64, tag = "4")]
     pub sent_ms: i64,
 }
-/// A disk by all that is said of it, in the words of machine.install.disk; empty ones say nothing.
+/// Selects the disk that matches all non-empty fields. The values are as in machine.install.disk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskSelector {
     #[prost(string, tag = "1")]
@@ -63,13 +62,13 @@ pub struct DiskSelector {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InstallResponse {
-    /// The first answer.
+    /// Set in the first response.
     #[prost(message, optional, tag = "1")]
     pub plan: ::core::option::Option<InstallPlan>,
-    /// Later ones: what is being done.
+    /// The current step. Set in later responses.
     #[prost(string, tag = "2")]
     pub step: ::prost::alloc::string::String,
-    /// How much of all of it is done. 100: the machine restarts.
+    /// Overall progress. At 100 the machine reboots.
     #[prost(uint32, tag = "3")]
     pub percent: u32,
 }
@@ -77,7 +76,7 @@ pub struct InstallResponse {
 pub struct InstallPlan {
     #[prost(message, repeated, tag = "1")]
     pub disks: ::prost::alloc::vec::Vec<Disk>,
-    /// The device that is taken; empty where none was asked for.
+    /// The install disk. Empty if the request only listed the disks.
     #[prost(string, tag = "2")]
     pub device: ::prost::alloc::string::String,
 }
@@ -93,10 +92,10 @@ pub struct Disk {
     pub wwn: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
-    /// What is on it, or why it cannot be used, for a person.
+    /// A human-readable description of the disk's content, or of why the disk cannot be used.
     #[prost(string, tag = "6")]
     pub holds: ::prost::alloc::string::String,
-    /// Whether nothing is on it that anybody could miss.
+    /// Whether the disk holds no data.
     #[prost(bool, tag = "7")]
     pub free: bool,
 }
@@ -118,10 +117,10 @@ pub struct VersionResponse {
     pub kernel: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub boot_id: ::prost::alloc::string::String,
-    /// The system's version, such as "1.2.0"; "0.0.0" of a build that was given none.
+    /// The OS version, such as "1.2.0". A build without a version reports "0.0.0".
     #[prost(string, tag = "8")]
     pub system_version: ::prost::alloc::string::String,
-    /// Abilities that other agents have to check for, such as "extended-gates". More may come.
+    /// Features that other agents must check for, such as "extended-gates". More values may be added.
     #[prost(string, repeated, tag = "9")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -131,12 +130,12 @@ pub struct ApplyConfigRequest {
     pub document: ::prost::alloc::vec::Vec<u8>,
     #[prost(enumeration = "ApplyMode", tag = "2")]
     pub mode: i32,
-    /// Seconds until an unconfirmed try goes back. 0: 300. At most 86400.
+    /// Seconds until an unconfirmed config is reverted. 0 means 300. At most 86400.
     #[prost(uint32, tag = "3")]
     pub try_timeout_seconds: u32,
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
-    /// Refused unless the newest generation has this number. 0: any.
+    /// Fail unless this is the latest generation. 0 skips the check.
     #[prost(uint64, tag = "5")]
     pub expected_generation: u64,
     /// As in EnrolRequest.
@@ -145,22 +144,21 @@ pub struct ApplyConfigRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplyConfigResponse {
-    /// The generation the document became; the current one where nothing changed
-    /// or for a dry run.
+    /// The new config's generation. If nothing changed, or for a dry run, the current generation.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// Unified diff against the current document; secrets are redacted.
+    /// A unified diff against the current config. Secrets are redacted.
     #[prost(string, tag = "2")]
     pub diff: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub changed: bool,
-    /// When a try goes back by itself; 0 otherwise.
+    /// When a config in try mode will be reverted. 0 in other modes.
     #[prost(int64, tag = "4")]
     pub revert_at_ms: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmConfigRequest {
-    /// The generation being tried. 0: whichever is.
+    /// The generation to confirm. 0 means the generation that awaits confirmation.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
 }
@@ -171,7 +169,7 @@ pub struct ConfirmConfigResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetConfigRequest {
-    /// 0: the newest.
+    /// 0 means the latest generation.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
 }
@@ -179,7 +177,7 @@ pub struct GetConfigRequest {
 pub struct GetConfigResponse {
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// The document as accepted, secrets redacted.
+    /// The config as it was applied, with secrets redacted.
     #[prost(string, tag = "2")]
     pub document: ::prost::alloc::string::String,
 }
@@ -191,10 +189,10 @@ pub struct Generation {
     pub number: u64,
     #[prost(int64, tag = "2")]
     pub accepted_ms: i64,
-    /// Who sent it: the certificate's common name, or how it was enrolled.
+    /// Who applied the config: the client certificate's common name, or the enrolment method.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// sha256:<hex> of the document.
+    /// The config's digest, as "sha256:" and hexadecimal digits.
     #[prost(string, tag = "4")]
     pub digest: ::prost::alloc::string::String,
     /// "confirmed", "trying", "staged" or "reverted".
@@ -217,7 +215,7 @@ pub struct RollbackConfigRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackConfigResponse {
-    /// A new generation with the old one's document.
+    /// The new generation, which has the content of the old one.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
 }
@@ -225,7 +223,7 @@ pub struct RollbackConfigResponse {
 pub struct BootstrapRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BootstrapResponse {
-    /// The order's id in the ledger. The same for a repeated call.
+    /// The operation's ID. A repeated call returns the same ID.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
 }
@@ -238,21 +236,20 @@ pub struct Stage {
     /// "settled", "acting", "blocked", "held" or "failed".
     #[prost(string, tag = "2")]
     pub verdict: ::prost::alloc::string::String,
-    /// Why, and where known what to do.
+    /// The reason for the verdict and, if known, the next step.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
-    /// What a blocked stage waits for: "waits" (time, or another machine), "needs-help" (the next step) or "needs-bootstrap".
-    /// More may come. Empty for others.
+    /// What a blocked stage waits for: "waits" (time or another machine), "needs-help" (an operator, see next_step) or
+    /// "needs-bootstrap". More values may be added. Empty for other verdicts.
     #[prost(string, tag = "4")]
     pub cause: ::prost::alloc::string::String,
-    /// What would help, where that is known; message ends with it.
+    /// The suggested next step, if there is one. message also ends with this text.
     #[prost(string, tag = "5")]
     pub next_step: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Condition {
-    /// A stable word to match on, such as "disk-full" or "unit-crash-loop"; all of
-    /// them are in docs/operations/conditions.md.
+    /// A stable name, such as "disk-full" or "unit-crash-loop". All names are listed in docs/operations/conditions.md.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -263,7 +260,7 @@ pub struct Condition {
     pub next_step: ::prost::alloc::string::String,
     #[prost(int64, tag = "5")]
     pub since_ms: i64,
-    /// For a crash loop: the last lines it logged, oldest first.
+    /// For a crash loop, the component's last log lines, oldest first.
     #[prost(string, repeated, tag = "6")]
     pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -273,44 +270,45 @@ pub struct StatusResponse {
     pub hostname: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
-    /// The generation in force.
+    /// The active config generation.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// Whether all of it is in effect.
+    /// Whether the whole config has taken effect.
     #[prost(bool, tag = "4")]
     pub settled: bool,
     #[prost(message, repeated, tag = "5")]
     pub stages: ::prost::alloc::vec::Vec<Stage>,
     #[prost(message, repeated, tag = "6")]
     pub conditions: ::prost::alloc::vec::Vec<Condition>,
-    /// Whether the API server says that this machine's node is Ready.
+    /// Whether the API server reports this machine's Node as Ready.
     #[prost(bool, tag = "7")]
     pub node_ready: bool,
     #[prost(uint64, tag = "8")]
     pub looks: u64,
-    /// Newest event's number.
+    /// The number of the latest event.
     #[prost(uint64, tag = "9")]
     pub last_event: u64,
-    /// When an unconfirmed try goes back; 0 where none is pending.
+    /// When an unconfirmed config in try mode will be reverted. 0 if there is none.
     #[prost(int64, tag = "10")]
     pub revert_at_ms: i64,
-    /// What the next boot changes, a line each, for a person: a staged config, and settings that this boot keeps.
+    /// Human-readable descriptions of the changes that wait for the next boot: a staged config, and settings that need a
+    /// reboot.
     #[prost(string, repeated, tag = "11")]
     pub next_boot: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "reboot" or "shutdown" while the machine goes down for one by order; empty otherwise.
+    /// "reboot" or "shutdown" while that operation is in progress, and otherwise empty.
     #[prost(string, tag = "12")]
     pub going_down: ::prost::alloc::string::String,
-    /// Of which generation the stages and conditions are: a new one is looked at a moment after it is in force. 0 from agents that do not
-    /// say it.
+    /// The config generation that stages and conditions describe. It lags briefly behind generation after a change. Older
+    /// agents report 0.
     #[prost(uint64, tag = "13")]
     pub looked_at: u64,
-    /// The system's versions, and what became of the last upgrade.
+    /// The OS versions in both slots, and the result of the last upgrade.
     #[prost(message, optional, tag = "14")]
     pub system: ::core::option::Option<SystemVersions>,
-    /// The open reboot, shutdown, upgrade or reset, if there is one. The stage "order" says how far it is.
+    /// The reboot, shutdown, upgrade or reset in progress, if any. The stage "order" reports its progress.
     #[prost(message, optional, tag = "15")]
     pub order: ::core::option::Option<Order>,
-    /// The cluster's rollout while one is open, without its machines. Control planes only.
+    /// The cluster's unfinished rollout, without its list of machines. Control planes only.
     #[prost(message, optional, tag = "16")]
     pub rollout: ::core::option::Option<Rollout>,
 }
@@ -318,7 +316,7 @@ pub struct StatusResponse {
 pub struct Order {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// "reboot", "shutdown", "upgrade" or "reset". More may come.
+    /// "reboot", "shutdown", "upgrade" or "reset". More values may be added.
     #[prost(string, tag = "2")]
     pub verb: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -328,22 +326,22 @@ pub struct Order {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SystemVersions {
-    /// The one that runs.
+    /// The running version.
     #[prost(string, tag = "1")]
     pub running: ::prost::alloc::string::String,
-    /// The one beside it, to which an upgrade or a rollback would go; empty where there is none.
+    /// The version in the inactive slot. Empty if that slot is empty.
     #[prost(string, tag = "2")]
     pub other: ::prost::alloc::string::String,
-    /// The one that was last tried here; empty where none was.
+    /// The target version of the last upgrade. Empty if there has been none.
     #[prost(string, tag = "3")]
     pub tried: ::prost::alloc::string::String,
-    /// "trying", "kept" or "went-back". More may come.
+    /// "trying", "kept" or "went-back", which means rolled back. More values may be added.
     #[prost(string, tag = "4")]
     pub state: ::prost::alloc::string::String,
-    /// Why it went back, or what it still has to prove.
+    /// Why the machine rolled back, or the health check that it is waiting for.
     #[prost(string, tag = "5")]
     pub message: ::prost::alloc::string::String,
-    /// Since when that is so.
+    /// When this state began.
     #[prost(int64, tag = "6")]
     pub since_ms: i64,
 }
@@ -360,10 +358,10 @@ pub struct InspectResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventsRequest {
-    /// First number wanted. 0: the oldest kept.
+    /// The first event number to return. 0 means the oldest stored event.
     #[prost(uint64, tag = "1")]
     pub from: u64,
-    /// Stay and send what comes.
+    /// Keep the stream open for new events.
     #[prost(bool, tag = "2")]
     pub follow: bool,
 }
@@ -410,24 +408,24 @@ pub struct RestartServiceRequest {
 pub struct RestartServiceResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogsRequest {
-    /// A unit name such as "kubelet" or "kubelet.service". Empty: everything.
+    /// A unit name such as "kubelet" or "kubelet.service". Empty means all units.
     #[prost(string, tag = "1")]
     pub unit: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub follow: bool,
-    /// Only lines since this time. 0: no bound.
+    /// Return only lines since this time. 0 means no limit.
     #[prost(int64, tag = "3")]
     pub since_ms: i64,
-    /// Only the newest lines. 0: no bound.
+    /// Return only this many of the latest lines. 0 means no limit.
     #[prost(uint32, tag = "4")]
     pub tail: u32,
-    /// 0: this boot, -1 the one before, and so on.
+    /// 0 is the current boot, -1 the previous boot, and so on.
     #[prost(int32, tag = "5")]
     pub boot: i32,
-    /// For logs that are handed on: a unit that has none is no error.
+    /// Set when the logs are collected for a support bundle. A unit without logs is then not an error.
     #[prost(bool, tag = "6")]
     pub redact: bool,
-    /// Leave in what this machine's configs hold of secrets. For the role admin alone.
+    /// Do not redact the secrets of this machine's configs. Requires the admin role.
     #[prost(bool, tag = "7")]
     pub raw: bool,
 }
@@ -435,7 +433,7 @@ pub struct LogsRequest {
 pub struct DmesgRequest {
     #[prost(bool, tag = "1")]
     pub follow: bool,
-    /// As for logs.
+    /// As in LogsRequest.
     #[prost(bool, tag = "2")]
     pub redact: bool,
     #[prost(bool, tag = "3")]
@@ -449,13 +447,13 @@ pub struct LogLine {
     pub unit: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
-    /// syslog's: 0 emergency to 7 debug.
+    /// The syslog priority, from 0 (emergency) to 7 (debug).
     #[prost(uint32, tag = "4")]
     pub priority: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KubeconfigRequest {
-    /// Seconds the client certificate lives. 0: 31536000 (a year).
+    /// The client certificate's validity in seconds. 0 means one year.
     #[prost(uint32, tag = "1")]
     pub lifetime_seconds: u32,
 }
@@ -475,20 +473,20 @@ pub struct EtcdMembersResponse {
 pub struct EtcdMember {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Empty until it has started once.
+    /// Empty until the member has started for the first time.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// It follows without a vote.
+    /// Whether the member is a non-voting learner.
     #[prost(bool, tag = "4")]
     pub learner: bool,
     #[prost(bool, tag = "5")]
     pub leader: bool,
-    /// How far it has applied the log.
+    /// The last Raft index that the member has applied.
     #[prost(uint64, tag = "6")]
     pub applied_index: u64,
-    /// Why it does not answer; empty where it does.
+    /// Why the member is unreachable. Empty if it responds.
     #[prost(string, tag = "7")]
     pub silent: ::prost::alloc::string::String,
 }
@@ -496,7 +494,7 @@ pub struct EtcdMember {
 pub struct EtcdRemoveMemberRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Also a member that answers. Never one that the others cannot do without.
+    /// Remove the member even if it responds. A member that quorum depends on is never removed.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
@@ -509,7 +507,7 @@ pub struct EtcdRemoveMemberResponse {
 pub struct EtcdForfeitLeadershipRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdForfeitLeadershipResponse {
-    /// Who leads now; empty where this member did not lead, or nobody else can.
+    /// The new leader. Empty if this member was not the leader, or no other member can lead.
     #[prost(string, tag = "1")]
     pub leader: ::prost::alloc::string::String,
 }
@@ -517,10 +515,10 @@ pub struct EtcdForfeitLeadershipResponse {
 pub struct EtcdSnapshotRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdSnapshotResponse {
-    /// The file's next part. Its last 32 bytes are the SHA-256 of all before them.
+    /// The next chunk of the file. The file's last 32 bytes are the SHA-256 of all bytes before them.
     #[prost(bytes = "vec", tag = "1")]
     pub blob: ::prost::alloc::vec::Vec<u8>,
-    /// What is still to come.
+    /// The number of bytes that remain after this chunk.
     #[prost(uint64, tag = "2")]
     pub remaining_bytes: u64,
 }
@@ -528,7 +526,7 @@ pub struct EtcdSnapshotResponse {
 pub struct EtcdBackupsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EtcdBackupsResponse {
-    /// The newest first.
+    /// Sorted newest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<EtcdBackupInfo>,
 }
@@ -536,22 +534,22 @@ pub struct EtcdBackupsResponse {
 pub struct EtcdBackupInfo {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Whose member it was copied from.
+    /// The machine whose etcd member was backed up.
     #[prost(string, tag = "2")]
     pub machine: ::prost::alloc::string::String,
-    /// Unix time in milliseconds: when it was taken,
+    /// When the backup was taken.
     #[prost(int64, tag = "3")]
     pub taken_ms: i64,
-    /// when it was restored and read,
+    /// When the backup was test-restored.
     #[prost(int64, tag = "4")]
     pub proven_ms: i64,
-    /// and when it was sent to storage; 0 where it was not.
+    /// When the backup was uploaded to S3. 0 if it has not been uploaded.
     #[prost(int64, tag = "5")]
     pub sent_ms: i64,
-    /// etcd's revision in it.
+    /// The etcd revision of the backup.
     #[prost(int64, tag = "6")]
     pub revision: i64,
-    /// How many keys are in it.
+    /// The number of keys in the backup.
     #[prost(int64, tag = "7")]
     pub keys: i64,
     #[prost(uint64, tag = "8")]
@@ -571,13 +569,13 @@ pub struct EtcdStatusRequest {}
 pub struct EtcdStatusResponse {
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<EtcdMemberStatus>,
-    /// Why nothing can be read by the quorum's word; empty where it can.
+    /// Why a linearizable read fails. Empty if the cluster has quorum.
     #[prost(string, tag = "2")]
     pub unread: ::prost::alloc::string::String,
-    /// All that is wrong.
+    /// All problems found.
     #[prost(message, repeated, tag = "3")]
     pub findings: ::prost::alloc::vec::Vec<EtcdFinding>,
-    /// What is worth a thought; nothing is wrong with it.
+    /// Recommendations that do not indicate a problem.
     #[prost(string, repeated, tag = "4")]
     pub advice: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -591,7 +589,7 @@ pub struct EtcdMemberStatus {
     pub db_bytes: u64,
     #[prost(uint64, tag = "4")]
     pub db_bytes_in_use: u64,
-    /// What the database may grow to.
+    /// The database's size limit.
     #[prost(uint64, tag = "5")]
     pub quota_bytes: u64,
     #[prost(uint64, tag = "6")]
@@ -601,7 +599,7 @@ pub struct EtcdMemberStatus {
     /// "NOSPACE", "CORRUPT".
     #[prost(string, repeated, tag = "8")]
     pub alarms: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What it finds wrong itself.
+    /// The errors that the member itself reports.
     #[prost(string, repeated, tag = "9")]
     pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -614,16 +612,16 @@ pub struct EtcdFinding {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdAlarmsRequest {
-    /// Take them back; refused while a cause lasts.
+    /// Disarm the alarms. Fails while the cause of an alarm remains.
     #[prost(bool, tag = "1")]
     pub disarm: bool,
-    /// Whatever lasts.
+    /// Disarm the alarms even if their cause remains.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EtcdAlarmsResponse {
-    /// Those that are there, or were taken back.
+    /// The active alarms, or those that were disarmed.
     #[prost(message, repeated, tag = "1")]
     pub alarms: ::prost::alloc::vec::Vec<EtcdAlarm>,
 }
@@ -639,10 +637,10 @@ pub struct EtcdAlarm {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdDefragmentRequest {
-    /// Names or hexadecimal ids; none: all.
+    /// Member names or hexadecimal IDs. Empty means all members.
     #[prost(string, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Also where little is gained, the only member, or while one is not well.
+    /// Defragment even if it frees little space, the cluster has only one member, or a member is unhealthy.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
@@ -650,22 +648,22 @@ pub struct EtcdDefragmentRequest {
 pub struct EtcdDefragmentResponse {
     #[prost(string, tag = "1")]
     pub member: ::prost::alloc::string::String,
-    /// What is done, or was, or why not.
+    /// Progress, the result, or the reason why the member was skipped.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdLeaveRequest {
-    /// Set the data aside and join anew, instead of leaving.
+    /// Instead of leaving, move the member's data aside and rejoin with an empty database.
     #[prost(bool, tag = "1")]
     pub discard: bool,
-    /// With discard: although no other quorum is known to have this data or newer.
+    /// With discard, proceed even if no other quorum is known to have this data or newer data.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdLeaveResponse {
-    /// The order's id in the ledger.
+    /// The operation's ID.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
 }
@@ -673,7 +671,7 @@ pub struct EtcdLeaveResponse {
 pub struct EtcdJoinRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdJoinResponse {}
-/// First what is wanted, then the snapshot, if it is to be one.
+/// The first message has the options. If they name a snapshot, its chunks follow.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EtcdRecoverRequest {
     #[prost(oneof = "etcd_recover_request::Part", tags = "1, 2")]
@@ -691,34 +689,38 @@ pub mod etcd_recover_request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EtcdRecoverWish {
-    /// Hexadecimal SHA-256 of the snapshot that follows. Empty: of this machine's own data.
+    /// The hexadecimal SHA-256 of the snapshot that follows. If empty, the machine's own data is restored.
     #[prost(string, tag = "1")]
     pub sha256: ::prost::alloc::string::String,
     /// The snapshot's length.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
-    /// Explain only.
+    /// Explain the recovery without changing anything.
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
-    /// Although members answer, of which every other one must be stopped, or the snapshot is another cluster's.
+    /// Recover even if other members respond, or the snapshot is from another cluster. All other members must be stopped
+    /// first.
     #[prost(bool, tag = "4")]
     pub force: bool,
-    /// Without a snapshot: data that this order has set aside, in place of what the member has now.
+    /// Without a snapshot, restore the data that the operation with this ID moved aside, instead of the member's current
+    /// data.
     #[prost(string, tag = "5")]
     pub set_aside_by: ::prost::alloc::string::String,
-    /// Whose cluster the snapshot is of: SHA-256 of the public keys of its API servers' authorities, hexadecimal. None: it is not known.
+    /// Identifies the snapshot's cluster: the hexadecimal SHA-256 of the public key of each Kubernetes CA. Empty if
+    /// unknown.
     #[prost(string, repeated, tag = "6")]
     pub authorities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Secrets of the snapshot, as they are encrypted in it: as many as show which keys it wants.
+    /// A sample of the snapshot's encrypted Secrets, which covers every encryption key that the snapshot needs.
     #[prost(message, repeated, tag = "7")]
     pub encrypted: ::prost::alloc::vec::Vec<EncryptedSecret>,
-    /// Although there are some that no key of the machine's config opens: its API server does not get ready before it has that key.
+    /// Recover even if the machine's config lacks a key for some of these Secrets. The API server is not ready until the
+    /// config has that key.
     #[prost(bool, tag = "8")]
     pub without_key: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EncryptedSecret {
-    /// Its namespace and name.
+    /// The Secret's namespace and name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "2")]
@@ -726,17 +728,18 @@ pub struct EncryptedSecret {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EtcdRecoverResponse {
-    /// The order's id in the ledger; empty for a dry run.
+    /// The operation's ID. Empty for a dry run.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
-    /// Why it is refused; empty where it is not.
+    /// Why the recovery was refused. Empty if it was accepted.
     #[prost(string, tag = "2")]
     pub refused: ::prost::alloc::string::String,
-    /// What it means.
+    /// A human-readable explanation of the recovery's consequences.
     #[prost(string, repeated, tag = "3")]
     pub explanation: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// First what it is, then the parts that its manifest names, in their order and without a gap.
+/// The first message has the release's metadata. The parts that its manifest lists follow in order, as one continuous
+/// byte stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrepareUpgradeRequest {
     #[prost(oneof = "prepare_upgrade_request::Part", tags = "1, 2")]
@@ -752,7 +755,7 @@ pub mod prepare_upgrade_request {
         Blob(::prost::alloc::vec::Vec<u8>),
     }
 }
-/// The head of a release file, each file of it as it is.
+/// The metadata files at the start of a release file, unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeWish {
     #[prost(bytes = "vec", tag = "1")]
@@ -763,28 +766,28 @@ pub struct UpgradeWish {
     pub keys: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "4")]
     pub keys_signatures: ::prost::alloc::vec::Vec<u8>,
-    /// Tell what speaks against it; nothing is written.
+    /// Run the preflight checks without writing anything.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrepareUpgradeResponse {
-    /// All that speaks against it. Nothing is done then, and nothing more is said.
+    /// All failed preflight checks. If there are any, nothing is changed and the stream ends.
     #[prost(string, repeated, tag = "1")]
     pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What is being done, and how much of all of it is.
+    /// The current step.
     #[prost(string, tag = "2")]
     pub step: ::prost::alloc::string::String,
-    /// 100: it is prepared.
+    /// Overall progress. At 100 the release is staged.
     #[prost(uint32, tag = "3")]
     pub percent: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeRequest {
-    /// Which version is to start: the one that was prepared, or the one before.
+    /// The version to boot: the staged release or the previous version.
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
-    /// As for a reboot.
+    /// As in RebootRequest.
     #[prost(uint32, tag = "2")]
     pub drain_seconds: u32,
     #[prost(bool, tag = "3")]
@@ -802,7 +805,7 @@ pub struct UpgradeRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeResponse {
-    /// The order's id.
+    /// The operation's ID.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
 }
@@ -831,15 +834,15 @@ pub struct CheckRollbackResponse {
 pub struct GetMinorsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetMinorsResponse {
-    /// Of Kubernetes 1, and of etcd 3, in this system.
+    /// The minor versions of Kubernetes 1.x and etcd 3.x that the OS image contains.
     #[prost(uint32, repeated, tag = "1")]
     pub kubernetes: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint32, repeated, tag = "2")]
     pub etcd: ::prost::alloc::vec::Vec<u32>,
-    /// Those that this machine has.
+    /// The components that run on this machine.
     #[prost(message, repeated, tag = "3")]
     pub parts: ::prost::alloc::vec::Vec<PartMinor>,
-    /// Why the last raise was taken back; empty where it was not.
+    /// Why the last minor version upgrade was rolled back. Empty if it was not.
     #[prost(string, tag = "4")]
     pub went_back: ::prost::alloc::string::String,
 }
@@ -848,10 +851,10 @@ pub struct PartMinor {
     /// "etcd", "api-server", "controllers" or "kubelet".
     #[prost(string, tag = "1")]
     pub part: ::prost::alloc::string::String,
-    /// What it is to run.
+    /// The minor version that the component should run.
     #[prost(uint32, tag = "2")]
     pub desired: u32,
-    /// What it runs; 0 where it does not answer.
+    /// The minor version that the component reports. 0 if it does not respond.
     #[prost(uint32, tag = "3")]
     pub answers: u32,
 }
@@ -864,7 +867,7 @@ pub struct RaiseMinorRequest {
     pub minor: u32,
     #[prost(enumeration = "RaiseMode", tag = "3")]
     pub mode: i32,
-    /// As for a reboot.
+    /// As in RebootRequest.
     #[prost(uint32, tag = "4")]
     pub drain_seconds: u32,
     #[prost(uint32, tag = "5")]
@@ -874,10 +877,10 @@ pub struct RaiseMinorRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseMinorResponse {
-    /// All that speaks against it. Nothing is done then.
+    /// All failed preflight checks. If there are any, nothing is changed.
     #[prost(string, repeated, tag = "1")]
     pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What has to end first; nothing is raised until it is asked again.
+    /// What must finish before the upgrade. If this is set, nothing was upgraded, and the caller must repeat the request.
     #[prost(string, tag = "2")]
     pub waits: ::prost::alloc::string::String,
 }
@@ -898,27 +901,28 @@ pub mod start_rollout_request {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutOrder {
-    /// With dry_run: tell what speaks against it, or what it would be. Without a manifest: machines keep their version.
+    /// With dry_run, the call only runs the preflight checks and returns the plan. Without a manifest, machines keep their
+    /// OS version.
     #[prost(message, optional, tag = "1")]
     pub release: ::core::option::Option<UpgradeWish>,
     #[prost(message, optional, tag = "2")]
     pub options: ::core::option::Option<RolloutOptions>,
-    /// Workers that stay as they are.
+    /// Workers to leave out.
     #[prost(string, repeated, tag = "3")]
     pub except: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Also where this version has fallen back before.
+    /// Start even if a machine has rolled back from this version before.
     #[prost(bool, tag = "4")]
     pub retry: bool,
-    /// The minors that the cluster is raised to afterwards, such as "v1.37" and "3.7". Empty: it keeps them.
+    /// The minor versions to upgrade to afterwards, such as "v1.37" and "3.7". Empty keeps the current version.
     #[prost(string, tag = "5")]
     pub kubernetes: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub etcd: ::prost::alloc::string::String,
 }
-/// Texts are as machinectl rollout start takes them. Numbers that are 0 have its defaults.
+/// Strings have the syntax of the flags of machinectl rollout start. A number that is 0 selects that command's default.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutOptions {
-    /// Of workers: "3" or "10%". Empty: 1.
+    /// The maximum number of unavailable workers, such as "3" or "10%". Empty means 1.
     #[prost(string, tag = "1")]
     pub max_unavailable: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
@@ -942,21 +946,21 @@ pub struct RolloutOptions {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartRolloutResponse {
-    /// All that speaks against it. Nothing is done then, and nothing more is said.
+    /// All failed preflight checks. If there are any, nothing is changed and the stream ends.
     #[prost(string, repeated, tag = "1")]
     pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What is being done, and how much of the release has come.
+    /// The current step. percent is the progress of the upload.
     #[prost(string, tag = "2")]
     pub step: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub percent: u32,
-    /// In the last answer.
+    /// Set in the last response.
     #[prost(message, optional, tag = "4")]
     pub rollout: ::core::option::Option<Rollout>,
-    /// With it: that rollout was open already, and stays as it was ordered.
+    /// Set with rollout if that rollout was already in progress. Its options are unchanged.
     #[prost(bool, tag = "5")]
     pub was_open: bool,
-    /// In the last answer of a dry run: what each gate finds now, for a person.
+    /// In the last response of a dry run, a human-readable description of each gate's current state.
     #[prost(string, repeated, tag = "6")]
     pub gates: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -966,7 +970,7 @@ pub struct GetRolloutRequest {}
 pub struct PauseRolloutRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResumeRolloutRequest {
-    /// Machines that failed are tried again; else it goes on without them.
+    /// Retry the machines that failed. By default they are skipped.
     #[prost(bool, tag = "1")]
     pub retry: bool,
 }
@@ -974,7 +978,7 @@ pub struct ResumeRolloutRequest {
 pub struct AbortRolloutRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetReleaseRequest {
-    /// SHA-256 of its manifest, hexadecimal.
+    /// The hexadecimal SHA-256 of the release's manifest.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
 }
@@ -982,10 +986,10 @@ pub struct GetReleaseRequest {
 pub struct Rollout {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
-    /// "running", "held", "outside-hours", "waiting", "paused", "stopped", "aborted" or "done". More may come.
+    /// "running", "held", "outside-hours", "waiting", "paused", "stopped", "aborted" or "done". More values may be added.
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
-    /// What it waits for, or why it has stopped.
+    /// What the rollout is waiting for, or why it has stopped.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -994,28 +998,29 @@ pub struct Rollout {
     pub by: ::prost::alloc::string::String,
     #[prost(int64, tag = "6")]
     pub ordered_ms: i64,
-    /// The control plane that carries it out, and when that last looked.
+    /// The control plane that leads the rollout. looked_ms is the time of its last check.
     #[prost(string, tag = "7")]
     pub leader: ::prost::alloc::string::String,
     #[prost(int64, tag = "8")]
     pub looked_ms: i64,
-    /// Machines that are done, and all.
+    /// The number of finished machines, out of total.
     #[prost(uint32, tag = "9")]
     pub done: u32,
     #[prost(uint32, tag = "10")]
     pub total: u32,
-    /// Who begins next; empty where nobody can.
+    /// The next machine to upgrade. Empty if no machine can start.
     #[prost(string, tag = "11")]
     pub next: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "12")]
     pub options: ::core::option::Option<RolloutOptions>,
-    /// In the order in which they go.
+    /// The machines, in upgrade order.
     #[prost(message, repeated, tag = "13")]
     pub machines: ::prost::alloc::vec::Vec<RolloutMachine>,
-    /// Nodes without an agent, each with its kubelet's version: it leaves them alone.
+    /// Nodes that do not run machined, each with its kubelet version. The rollout does not change them.
     #[prost(string, repeated, tag = "14")]
     pub others: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Where it raises minors: all steps, such as "etcd 3.7", and which of them "done", "next" and the machines' states are about, from 1.
+    /// For a rollout that upgrades minor versions, all steps, such as "etcd 3.7". step is the current step, counted from 1.
+    /// done, next and the machines' states refer to that step.
     #[prost(string, repeated, tag = "15")]
     pub steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "16")]
@@ -1027,10 +1032,11 @@ pub struct RolloutMachine {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
-    /// The one that it ran when it last answered.
+    /// The OS version that the machine last reported.
     #[prost(string, tag = "3")]
     pub version: ::prost::alloc::string::String,
-    /// "pending", "prepared", "upgrading", "proving", "done", "failed" or "skipped". More may come.
+    /// "pending", "prepared", "upgrading", "proving" (running health checks), "done", "failed" or "skipped". More values
+    /// may be added.
     #[prost(string, tag = "4")]
     pub state: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
@@ -1038,30 +1044,31 @@ pub struct RolloutMachine {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebootRequest {
-    /// Seconds that pods are given to leave. If budget_seconds is 0, the machine then goes down whether they have left or
-    /// not. Otherwise each pod has this long or its grace period, whichever is longer, from its eviction. 0: 60. At most 3600.
+    /// Seconds that pods get to stop. If budget_seconds is 0, the machine then goes down even if pods remain. Otherwise
+    /// each pod gets this time or its grace period, whichever is longer, counted from its eviction. 0 means 60. At most
+    /// 3600.
     #[prost(uint32, tag = "1")]
     pub drain_seconds: u32,
-    /// Ask no pod to leave: go down at once.
+    /// Skip the drain, and go down immediately.
     #[prost(bool, tag = "2")]
     pub force: bool,
-    /// Seconds more that refused evictions are retried. If an eviction is still refused then, the machine stays up and
-    /// takes pods again. 0: the machine goes down after drain_seconds in any case. At most 86400.
+    /// Additional seconds for which refused evictions are retried. If an eviction is still refused then, the machine stays
+    /// up and is uncordoned. With 0, the machine always goes down after drain_seconds. At most 86400.
     #[prost(uint32, tag = "3")]
     pub budget_seconds: u32,
-    /// The longest terminationGracePeriodSeconds that the drain honours. 0: 1800. At most 86400.
+    /// The longest terminationGracePeriodSeconds that the drain honours. 0 means 1800. At most 86400.
     #[prost(uint32, tag = "4")]
     pub max_grace_seconds: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebootResponse {
-    /// The order's id.
+    /// The operation's ID.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShutdownRequest {
-    /// As for a reboot.
+    /// As in RebootRequest.
     #[prost(uint32, tag = "1")]
     pub drain_seconds: u32,
     #[prost(bool, tag = "2")]
@@ -1073,32 +1080,32 @@ pub struct ShutdownRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShutdownResponse {
-    /// The order's id.
+    /// The operation's ID.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetRequest {
-    /// As for a reboot.
+    /// As in RebootRequest.
     #[prost(uint32, tag = "1")]
     pub drain_seconds: u32,
-    /// Neither drain nor leave etcd: for a cluster that is gone, and for its last member.
+    /// Skip the drain, and do not leave etcd. Use this if the cluster is gone, or for its last etcd member.
     #[prost(bool, tag = "2")]
     pub force: bool,
     #[prost(uint32, tag = "3")]
     pub budget_seconds: u32,
-    /// Only say what would be lost, and what speaks against it.
+    /// List the data that would be lost and run the preflight checks, without changing anything.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
     #[prost(enumeration = "ResetScope", tag = "5")]
     pub scope: i32,
-    /// Further disks to wipe, each by its serial number or WWN.
+    /// Additional disks to wipe, each given by serial number or WWN.
     #[prost(string, repeated, tag = "6")]
     pub disks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Remove signatures and partitions only: the data can be recovered from the disks.
     #[prost(bool, tag = "7")]
     pub quick: bool,
-    /// As for a reboot.
+    /// As in RebootRequest.
     #[prost(uint32, tag = "8")]
     pub max_grace_seconds: u32,
     /// The `disks` of the dry run that the operator confirmed. The reset is refused if it would wipe any other whole disk.
@@ -1114,29 +1121,29 @@ pub struct DiskList {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetResponse {
-    /// The order's id; empty after a dry run, and where it is refused.
+    /// The operation's ID. Empty after a dry run, or if the reset was refused.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
-    /// For a person, a line each.
+    /// Human-readable lists of the data that is lost, the data that is kept, and the failed preflight checks.
     #[prost(string, repeated, tag = "2")]
     pub lost: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
     pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The name of the Node that goes with it; empty where none does.
+    /// The Node that is deleted with the machine. Empty if there is none.
     #[prost(string, tag = "5")]
     pub node: ::prost::alloc::string::String,
     /// The whole disks that are wiped.
     #[prost(message, optional, tag = "6")]
     pub disks: ::core::option::Option<DiskList>,
-    /// For a person, a line each.
+    /// Human-readable warnings that do not prevent the reset.
     #[prost(string, repeated, tag = "7")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PreviewDrainRequest {
-    /// As for a reboot.
+    /// As in RebootRequest.
     #[prost(uint32, tag = "1")]
     pub max_grace_seconds: u32,
 }
@@ -1145,13 +1152,13 @@ pub struct PreviewDrainResponse {
     /// The pods that a drain would evict, as "namespace/name".
     #[prost(string, repeated, tag = "1")]
     pub pods: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// For a person, a line each: pods without a controller, with emptyDir data, or with a longer grace period.
+    /// Human-readable warnings about pods without a controller, with emptyDir data, or with a longer grace period.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelOrderRequest {
-    /// Its id; empty for whichever is open.
+    /// The operation's ID. Empty means the operation in progress.
     #[prost(string, tag = "1")]
     pub order: ::prost::alloc::string::String,
 }
@@ -1164,8 +1171,8 @@ pub struct CancelOrderResponse {
 pub struct DeleteNodeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The id of the reset. The Node is deleted only if its machine has marked it with this, as it does when nothing can
-    /// call the reset off any more.
+    /// The reset's ID. The Node is deleted only if it is annotated with this ID. The machine adds that annotation once the
+    /// reset can no longer be cancelled.
     #[prost(string, tag = "2")]
     pub order: ::prost::alloc::string::String,
 }
@@ -1173,9 +1180,8 @@ pub struct DeleteNodeRequest {
 pub struct DeleteNodeResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignCertificateRequest {
-    /// PKCS#10, PEM, at most 8 KiB. Only its key is taken: the certificate's names
-    /// are those of the caller's certificate and, for MACHINE_API, the address it
-    /// called from.
+    /// A PKCS#10 request in PEM, at most 8 KiB. Only its public key is used. The new certificate gets the names in the
+    /// caller's certificate and, for MACHINE_API, the caller's source address.
     #[prost(string, tag = "1")]
     pub csr_pem: ::prost::alloc::string::String,
     #[prost(enumeration = "CertificatePurpose", tag = "2")]
@@ -1187,7 +1193,7 @@ pub struct SignCertificateResponse {
     #[prost(string, tag = "1")]
     pub certificate_pem: ::prost::alloc::string::String,
 }
-/// In the details of INVALID_ARGUMENT: all problems of a document at once.
+/// All errors in a config. Sent in the details of an INVALID_ARGUMENT status.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Problems {
     #[prost(message, repeated, tag = "1")]
@@ -1195,7 +1201,7 @@ pub struct Problems {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {
-    /// 1-based; 0 where unknown.
+    /// Counted from 1. 0 if unknown.
     #[prost(uint32, tag = "1")]
     pub line: u32,
     #[prost(uint32, tag = "2")]
@@ -1210,44 +1216,44 @@ pub struct Problem {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateTokenRequest {
-    /// Such as "abcdef.0123456789abcdef", a secret. Empty: the machine makes one.
+    /// The token to create, such as "abcdef.0123456789abcdef". This is a secret. If empty, the machine generates a token.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// Seconds until it expires. 0: 86400.
+    /// Seconds until the token expires. 0 means 86400.
     #[prost(uint32, tag = "2")]
     pub lifetime_seconds: u32,
-    /// It never expires; lifetime_seconds must be 0.
+    /// Create a token that never expires. lifetime_seconds must then be 0.
     #[prost(bool, tag = "3")]
     pub never_expires: bool,
     #[prost(string, tag = "4")]
     pub description: ::prost::alloc::string::String,
-    /// Of "signing" and "authentication". Empty: both.
+    /// Any of "signing" and "authentication". Empty means both.
     #[prost(string, repeated, tag = "5")]
     pub usages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of "system:bootstrappers:…", which whoever shows it is in. Empty: the group
-    /// of nodes that join by kubeadm.
+    /// The groups that the token authenticates as, each starting with "system:bootstrappers:". Empty means the group of
+    /// nodes that join with kubeadm.
     #[prost(string, repeated, tag = "6")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateTokenResponse {
-    /// A secret.
+    /// The token. This is a secret.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// 0: never.
+    /// When the token expires. 0 if it never expires.
     #[prost(int64, tag = "2")]
     pub expires_ms: i64,
-    /// HOST:PORT of the cluster's API.
+    /// The Kubernetes API endpoint, as HOST:PORT.
     #[prost(string, tag = "3")]
     pub endpoint: ::prost::alloc::string::String,
-    /// sha256:<hex> of the public key of each certificate of the cluster's authority.
+    /// The digest of the public key of each Kubernetes CA certificate, as "sha256:" and hexadecimal digits.
     #[prost(string, repeated, tag = "4")]
     pub ca_hashes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "5")]
     pub usages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What keeps nodes that somebody else sets up, and joins by this token, from becoming Ready.
+    /// Reasons why a node that joins with kubeadm would not become Ready.
     #[prost(string, repeated, tag = "7")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1258,13 +1264,13 @@ pub struct ListTokensResponse {
     #[prost(message, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
 }
-/// What is not secret of a token.
+/// A bootstrap token without its secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Token {
-    /// Its first six characters.
+    /// The token's ID, which is its first six characters.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// 0: never.
+    /// When the token expires. 0 if it never expires.
     #[prost(int64, tag = "2")]
     pub expires_ms: i64,
     #[prost(string, tag = "3")]
@@ -1273,13 +1279,13 @@ pub struct Token {
     pub usages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "5")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why it is of no use; empty where it is.
+    /// Why the token cannot be used. Empty if it is valid.
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTokenRequest {
-    /// Its first six characters.
+    /// The token's ID, which is its first six characters.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
@@ -1289,11 +1295,11 @@ pub struct DeleteTokenResponse {}
 #[repr(i32)]
 pub enum ApplyMode {
     Unspecified = 0,
-    /// Make it so now.
+    /// Apply the config immediately.
     Auto = 1,
-    /// Keep it; make it so at the next boot.
+    /// Store the config, and apply it at the next boot.
     Staged = 2,
-    /// Make it so now and go back by itself unless confirmed in time.
+    /// Apply the config immediately, and revert it unless ConfirmConfig is called in time.
     Try = 3,
 }
 impl ApplyMode {
@@ -1356,11 +1362,12 @@ impl Intermediate {
 #[repr(i32)]
 pub enum RaiseMode {
     Unspecified = 0,
-    /// Tell what config and cluster have against it, whichever system brings it and whatever lies in between.
+    /// Check only whether the config and the cluster's objects allow the target version. The OS image and the versions in
+    /// between are not checked.
     Ask = 1,
-    /// Tell all that speaks against it now, and have etcd's data copied where that comes first.
+    /// Run all preflight checks, and start an etcd backup if the upgrade needs one.
     Prepare = 2,
-    /// The same, and do it. For kubelet the machine is drained and restarted.
+    /// As RAISE_MODE_PREPARE, and then upgrade. A kubelet upgrade drains and reboots the machine.
     Raise = 3,
 }
 impl RaiseMode {
@@ -1390,13 +1397,13 @@ impl RaiseMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ResetScope {
-    /// Refused.
+    /// Invalid: a scope is required.
     Unspecified = 0,
-    /// The state partition. The machine's member of etcd and its Node stay in the cluster.
+    /// The state partition. The machine's etcd member and its Node stay in the cluster.
     State = 1,
-    /// That, and etcd's data.
+    /// The state partition and etcd's data.
     Etcd = 2,
-    /// Those, and all other local disks.
+    /// The state partition, etcd's data, and all other local disks except USB disks and pods' CSI volumes.
     Everything = 3,
 }
 impl ResetScope {
@@ -1427,12 +1434,12 @@ impl ResetScope {
 #[repr(i32)]
 pub enum CertificatePurpose {
     Unspecified = 0,
-    /// The machine API's server, for 24 hours.
+    /// A server certificate for the machine API, valid for 24 hours.
     MachineApi = 1,
-    /// What the machine proves itself by when it asks for the other, for a year.
+    /// The client certificate with which the machine calls SignCertificate, valid for a year.
     MachineIdentity = 2,
-    /// What the machine's kubelet proves itself by to the API server, for a year;
-    /// signed by the Kubernetes authority. UNAVAILABLE while the cluster is being made.
+    /// kubelet's client certificate for the API server, valid for a year and signed by the Kubernetes CA. The call returns
+    /// UNAVAILABLE while the cluster is bootstrapping.
     KubeletClient = 3,
 }
 impl CertificatePurpose {
@@ -1470,8 +1477,8 @@ pub mod enrolment_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Served only by a machine without a config. Nothing but Prove is acted on
-    /// before both sides have proved themselves (docs/threat-model.md).
+    /// Served only by a machine that has no config. Every call except Prove is refused until the client and the machine
+    /// have authenticated each other (docs/threat-model.md).
     #[derive(Debug, Clone)]
     pub struct EnrolmentServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1552,8 +1559,8 @@ pub mod enrolment_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Binds the code on the machine's console to this TLS connection. Not used
-        /// where the machine was given a trust anchor before boot.
+        /// Authenticates both ends of this TLS connection with the enrolment code on the machine's console. Not used if the
+        /// machine booted with an enrolment bundle.
         pub async fn prove(
             &mut self,
             request: impl tonic::IntoRequest<super::ProveRequest>,
@@ -1575,7 +1582,7 @@ pub mod enrolment_service_client {
                 .insert(GrpcMethod::new("machine.v1.EnrolmentService", "Prove"));
             self.inner.unary(req, path, codec).await
         }
-        /// Hands over the machine's first config. Ends maintenance.
+        /// Sends the machine's first config, and ends maintenance mode.
         pub async fn enrol(
             &mut self,
             request: impl tonic::IntoRequest<super::EnrolRequest>,
@@ -1597,8 +1604,8 @@ pub mod enrolment_service_client {
                 .insert(GrpcMethod::new("machine.v1.EnrolmentService", "Enrol"));
             self.inner.unary(req, path, codec).await
         }
-        /// Only on a machine that was started from a medium: puts it on a disk, with its first config, and restarts it
-        /// from there. Whoever asks again while it is done is told how far it is.
+        /// Installs the OS and the first config to a disk, and reboots from that disk. Available only on a machine that booted
+        /// from the installer image. A repeated call during an install streams the progress of that install.
         pub async fn install(
             &mut self,
             request: impl tonic::IntoRequest<super::InstallRequest>,
@@ -1638,13 +1645,13 @@ pub mod enrolment_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with EnrolmentServiceServer.
     #[async_trait]
     pub trait EnrolmentService: std::marker::Send + std::marker::Sync + 'static {
-        /// Binds the code on the machine's console to this TLS connection. Not used
-        /// where the machine was given a trust anchor before boot.
+        /// Authenticates both ends of this TLS connection with the enrolment code on the machine's console. Not used if the
+        /// machine booted with an enrolment bundle.
         async fn prove(
             &self,
             request: tonic::Request<super::ProveRequest>,
         ) -> std::result::Result<tonic::Response<super::ProveResponse>, tonic::Status>;
-        /// Hands over the machine's first config. Ends maintenance.
+        /// Sends the machine's first config, and ends maintenance mode.
         async fn enrol(
             &self,
             request: tonic::Request<super::EnrolRequest>,
@@ -1655,15 +1662,15 @@ pub mod enrolment_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Only on a machine that was started from a medium: puts it on a disk, with its first config, and restarts it
-        /// from there. Whoever asks again while it is done is told how far it is.
+        /// Installs the OS and the first config to a disk, and reboots from that disk. Available only on a machine that booted
+        /// from the installer image. A repeated call during an install streams the progress of that install.
         async fn install(
             &self,
             request: tonic::Request<super::InstallRequest>,
         ) -> std::result::Result<tonic::Response<Self::InstallStream>, tonic::Status>;
     }
-    /// Served only by a machine without a config. Nothing but Prove is acted on
-    /// before both sides have proved themselves (docs/threat-model.md).
+    /// Served only by a machine that has no config. Every call except Prove is refused until the client and the machine
+    /// have authenticated each other (docs/threat-model.md).
     #[derive(Debug)]
     pub struct EnrolmentServiceServer<T> {
         inner: Arc<T>,
@@ -2150,7 +2157,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "RollbackConfig"));
             self.inner.unary(req, path, codec).await
         }
-        /// A one-shot order: make this machine the first member of a new cluster.
+        /// Bootstraps a new cluster with this machine as its first member. Takes effect only once.
         pub async fn bootstrap(
             &mut self,
             request: impl tonic::IntoRequest<super::BootstrapRequest>,
@@ -2196,7 +2203,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Status"));
             self.inner.unary(req, path, codec).await
         }
-        /// The intermediates of the last look, as JSON.
+        /// Returns the observed state, the desired state or the plan of the last reconcile pass, as JSON.
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRequest>,
@@ -2221,7 +2228,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Inspect"));
             self.inner.unary(req, path, codec).await
         }
-        /// Events from a number on, then live ones.
+        /// Streams the stored events from a given number on, and then optionally new events.
         pub async fn events(
             &mut self,
             request: impl tonic::IntoRequest<super::EventsRequest>,
@@ -2342,7 +2349,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Dmesg"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// An administrator's kubeconfig, made for this call. Control planes only.
+        /// Issues a new admin kubeconfig. Control planes only.
         pub async fn kubeconfig(
             &mut self,
             request: impl tonic::IntoRequest<super::KubeconfigRequest>,
@@ -2367,8 +2374,8 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Kubeconfig"));
             self.inner.unary(req, path, codec).await
         }
-        /// Signs a key that a machine of the cluster has made. For such machines, which
-        /// are known by their certificates; control planes only.
+        /// Signs a certificate request from another machine of the cluster, which authenticates with its machine certificate.
+        /// Control planes only.
         pub async fn sign_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::SignCertificateRequest>,
@@ -2393,7 +2400,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "SignCertificate"));
             self.inner.unary(req, path, codec).await
         }
-        /// etcd's members, as one with a vote lists them. Control planes only.
+        /// Lists the etcd members, as a voting member reports them. Control planes only.
         pub async fn etcd_members(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdMembersRequest>,
@@ -2418,7 +2425,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdMembers"));
             self.inner.unary(req, path, codec).await
         }
-        /// Takes out a member that is gone, if the rest outlives it.
+        /// Removes an unreachable etcd member, if the remaining members keep quorum.
         pub async fn etcd_remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdRemoveMemberRequest>,
@@ -2445,7 +2452,7 @@ pub mod machine_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Has this machine's member hand over, if it leads. Reboot and Shutdown do by themselves.
+        /// Transfers etcd leadership away from this machine, if it is the leader. Reboot and Shutdown do this automatically.
         pub async fn etcd_forfeit_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdForfeitLeadershipRequest>,
@@ -2472,7 +2479,7 @@ pub mod machine_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// The whole of etcd's data, with every Secret in it.
+        /// Streams an etcd snapshot. The snapshot contains all Secrets.
         pub async fn etcd_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdSnapshotRequest>,
@@ -2497,7 +2504,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdSnapshot"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Proven copies of etcd's data that this machine has taken by itself.
+        /// Lists this machine's automatic etcd backups. Each has been test-restored.
         pub async fn etcd_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdBackupsRequest>,
@@ -2522,7 +2529,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdBackups"));
             self.inner.unary(req, path, codec).await
         }
-        /// One of them, with every Secret in it, as EtcdSnapshot gives one.
+        /// Streams one backup, in the format of EtcdSnapshot. The backup contains all Secrets.
         pub async fn etcd_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdBackupRequest>,
@@ -2547,7 +2554,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdBackup"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// What every member says of itself, and all that is wrong. Also without a quorum.
+        /// Reports each etcd member's status, and all problems found. Works without quorum.
         pub async fn etcd_status(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdStatusRequest>,
@@ -2572,7 +2579,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdStatus"));
             self.inner.unary(req, path, codec).await
         }
-        /// etcd's alarms, and taking them back.
+        /// Lists or disarms etcd alarms.
         pub async fn etcd_alarms(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdAlarmsRequest>,
@@ -2597,7 +2604,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdAlarms"));
             self.inner.unary(req, path, codec).await
         }
-        /// Has members give back what they do not use: one after the other, the leader last.
+        /// Defragments the etcd members one at a time, the leader last.
         pub async fn etcd_defragment(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdDefragmentRequest>,
@@ -2622,7 +2629,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdDefragment"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// One-shot orders: this machine's member leaves its cluster, or joins anew.
+        /// EtcdLeave removes this machine from the etcd cluster, and EtcdJoin makes it join again.
         pub async fn etcd_leave(
             &mut self,
             request: impl tonic::IntoRequest<super::EtcdLeaveRequest>,
@@ -2671,7 +2678,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdJoin"));
             self.inner.unary(req, path, codec).await
         }
-        /// A one-shot order: make a new cluster of old data, with this machine as its only member.
+        /// Restores etcd from a snapshot or from local data, as a new cluster with this machine as its only member.
         pub async fn etcd_recover(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -2698,8 +2705,8 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "EtcdRecover"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Puts another version of this system beside the one that runs, where nothing starts it yet: first what it is, then its parts.
-        /// The answers tell what speaks against it, or how far it is.
+        /// Stages a release in the inactive A/B slot, without booting it. The responses report failed preflight checks or
+        /// progress.
         pub async fn prepare_upgrade(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -2726,8 +2733,8 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "PrepareUpgrade"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Restarts the machine with the version beside the one that runs: one that was prepared, or the one before. It has to prove
-        /// itself there, else the machine comes back with this one.
+        /// Reboots into the version in the inactive slot, which is a staged release or the previous version. The machine rolls
+        /// back automatically if that version fails its health checks.
         pub async fn upgrade(
             &mut self,
             request: impl tonic::IntoRequest<super::UpgradeRequest>,
@@ -2777,7 +2784,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "CheckRollback"));
             self.inner.unary(req, path, codec).await
         }
-        /// The minors of Kubernetes and etcd that this system has, and those that run.
+        /// Reports the Kubernetes and etcd minor versions that the OS image contains, and those that are running.
         pub async fn get_minors(
             &mut self,
             request: impl tonic::IntoRequest<super::GetMinorsRequest>,
@@ -2802,7 +2809,8 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "GetMinors"));
             self.inner.unary(req, path, codec).await
         }
-        /// One part of this machine goes to a later minor. It is a rollout's step: the order among machines is the caller's business.
+        /// Upgrades one component of this machine to a later minor version. This is one step of a rollout: the caller must
+        /// choose a safe order of machines.
         pub async fn raise_minor(
             &mut self,
             request: impl tonic::IntoRequest<super::RaiseMinorRequest>,
@@ -2872,7 +2880,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Shutdown"));
             self.inner.unary(req, path, codec).await
         }
-        /// Takes the machine out of its cluster and restarts it; it wipes its disks then, and waits for a config.
+        /// Removes the machine from its cluster and reboots it. The machine then wipes its disks and waits for a new config.
         pub async fn reset(
             &mut self,
             request: impl tonic::IntoRequest<super::ResetRequest>,
@@ -2894,7 +2902,8 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "Reset"));
             self.inner.unary(req, path, codec).await
         }
-        /// Calls off the open reboot, shutdown, upgrade or reset. FAILED_PRECONDITION where there is none, or it is too late.
+        /// Cancels the reboot, shutdown, upgrade or reset in progress. Returns FAILED_PRECONDITION if there is no such
+        /// operation, or if it is too late.
         pub async fn cancel_order(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelOrderRequest>,
@@ -2944,7 +2953,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "PreviewDrain"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes the Node of a machine that was reset: a worker may not delete its own. Control planes only.
+        /// Deletes the Node of a machine that was reset, because a worker may not delete its own Node. Control planes only.
         pub async fn delete_node(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteNodeRequest>,
@@ -2969,7 +2978,7 @@ pub mod machine_service_client {
                 .insert(GrpcMethod::new("machine.v1.MachineService", "DeleteNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Bootstrap tokens, by which nodes join with kubeadm. Control planes only.
+        /// These three calls manage the bootstrap tokens that kubeadm join uses. Control planes only.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
@@ -3096,7 +3105,7 @@ pub mod machine_service_server {
             tonic::Response<super::RollbackConfigResponse>,
             tonic::Status,
         >;
-        /// A one-shot order: make this machine the first member of a new cluster.
+        /// Bootstraps a new cluster with this machine as its first member. Takes effect only once.
         async fn bootstrap(
             &self,
             request: tonic::Request<super::BootstrapRequest>,
@@ -3108,7 +3117,7 @@ pub mod machine_service_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
-        /// The intermediates of the last look, as JSON.
+        /// Returns the observed state, the desired state or the plan of the last reconcile pass, as JSON.
         async fn inspect(
             &self,
             request: tonic::Request<super::InspectRequest>,
@@ -3119,7 +3128,7 @@ pub mod machine_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Events from a number on, then live ones.
+        /// Streams the stored events from a given number on, and then optionally new events.
         async fn events(
             &self,
             request: tonic::Request<super::EventsRequest>,
@@ -3158,7 +3167,7 @@ pub mod machine_service_server {
             &self,
             request: tonic::Request<super::DmesgRequest>,
         ) -> std::result::Result<tonic::Response<Self::DmesgStream>, tonic::Status>;
-        /// An administrator's kubeconfig, made for this call. Control planes only.
+        /// Issues a new admin kubeconfig. Control planes only.
         async fn kubeconfig(
             &self,
             request: tonic::Request<super::KubeconfigRequest>,
@@ -3166,8 +3175,8 @@ pub mod machine_service_server {
             tonic::Response<super::KubeconfigResponse>,
             tonic::Status,
         >;
-        /// Signs a key that a machine of the cluster has made. For such machines, which
-        /// are known by their certificates; control planes only.
+        /// Signs a certificate request from another machine of the cluster, which authenticates with its machine certificate.
+        /// Control planes only.
         async fn sign_certificate(
             &self,
             request: tonic::Request<super::SignCertificateRequest>,
@@ -3175,7 +3184,7 @@ pub mod machine_service_server {
             tonic::Response<super::SignCertificateResponse>,
             tonic::Status,
         >;
-        /// etcd's members, as one with a vote lists them. Control planes only.
+        /// Lists the etcd members, as a voting member reports them. Control planes only.
         async fn etcd_members(
             &self,
             request: tonic::Request<super::EtcdMembersRequest>,
@@ -3183,7 +3192,7 @@ pub mod machine_service_server {
             tonic::Response<super::EtcdMembersResponse>,
             tonic::Status,
         >;
-        /// Takes out a member that is gone, if the rest outlives it.
+        /// Removes an unreachable etcd member, if the remaining members keep quorum.
         async fn etcd_remove_member(
             &self,
             request: tonic::Request<super::EtcdRemoveMemberRequest>,
@@ -3191,7 +3200,7 @@ pub mod machine_service_server {
             tonic::Response<super::EtcdRemoveMemberResponse>,
             tonic::Status,
         >;
-        /// Has this machine's member hand over, if it leads. Reboot and Shutdown do by themselves.
+        /// Transfers etcd leadership away from this machine, if it is the leader. Reboot and Shutdown do this automatically.
         async fn etcd_forfeit_leadership(
             &self,
             request: tonic::Request<super::EtcdForfeitLeadershipRequest>,
@@ -3205,7 +3214,7 @@ pub mod machine_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// The whole of etcd's data, with every Secret in it.
+        /// Streams an etcd snapshot. The snapshot contains all Secrets.
         async fn etcd_snapshot(
             &self,
             request: tonic::Request<super::EtcdSnapshotRequest>,
@@ -3213,7 +3222,7 @@ pub mod machine_service_server {
             tonic::Response<Self::EtcdSnapshotStream>,
             tonic::Status,
         >;
-        /// Proven copies of etcd's data that this machine has taken by itself.
+        /// Lists this machine's automatic etcd backups. Each has been test-restored.
         async fn etcd_backups(
             &self,
             request: tonic::Request<super::EtcdBackupsRequest>,
@@ -3227,12 +3236,12 @@ pub mod machine_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// One of them, with every Secret in it, as EtcdSnapshot gives one.
+        /// Streams one backup, in the format of EtcdSnapshot. The backup contains all Secrets.
         async fn etcd_backup(
             &self,
             request: tonic::Request<super::EtcdBackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::EtcdBackupStream>, tonic::Status>;
-        /// What every member says of itself, and all that is wrong. Also without a quorum.
+        /// Reports each etcd member's status, and all problems found. Works without quorum.
         async fn etcd_status(
             &self,
             request: tonic::Request<super::EtcdStatusRequest>,
@@ -3240,7 +3249,7 @@ pub mod machine_service_server {
             tonic::Response<super::EtcdStatusResponse>,
             tonic::Status,
         >;
-        /// etcd's alarms, and taking them back.
+        /// Lists or disarms etcd alarms.
         async fn etcd_alarms(
             &self,
             request: tonic::Request<super::EtcdAlarmsRequest>,
@@ -3254,7 +3263,7 @@ pub mod machine_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Has members give back what they do not use: one after the other, the leader last.
+        /// Defragments the etcd members one at a time, the leader last.
         async fn etcd_defragment(
             &self,
             request: tonic::Request<super::EtcdDefragmentRequest>,
@@ -3262,7 +3271,7 @@ pub mod machine_service_server {
             tonic::Response<Self::EtcdDefragmentStream>,
             tonic::Status,
         >;
-        /// One-shot orders: this machine's member leaves its cluster, or joins anew.
+        /// EtcdLeave removes this machine from the etcd cluster, and EtcdJoin makes it join again.
         async fn etcd_leave(
             &self,
             request: tonic::Request<super::EtcdLeaveRequest>,
@@ -3277,7 +3286,7 @@ pub mod machine_service_server {
             tonic::Response<super::EtcdJoinResponse>,
             tonic::Status,
         >;
-        /// A one-shot order: make a new cluster of old data, with this machine as its only member.
+        /// Restores etcd from a snapshot or from local data, as a new cluster with this machine as its only member.
         async fn etcd_recover(
             &self,
             request: tonic::Request<tonic::Streaming<super::EtcdRecoverRequest>>,
@@ -3291,8 +3300,8 @@ pub mod machine_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Puts another version of this system beside the one that runs, where nothing starts it yet: first what it is, then its parts.
-        /// The answers tell what speaks against it, or how far it is.
+        /// Stages a release in the inactive A/B slot, without booting it. The responses report failed preflight checks or
+        /// progress.
         async fn prepare_upgrade(
             &self,
             request: tonic::Request<tonic::Streaming<super::PrepareUpgradeRequest>>,
@@ -3300,8 +3309,8 @@ pub mod machine_service_server {
             tonic::Response<Self::PrepareUpgradeStream>,
             tonic::Status,
         >;
-        /// Restarts the machine with the version beside the one that runs: one that was prepared, or the one before. It has to prove
-        /// itself there, else the machine comes back with this one.
+        /// Reboots into the version in the inactive slot, which is a staged release or the previous version. The machine rolls
+        /// back automatically if that version fails its health checks.
         async fn upgrade(
             &self,
             request: tonic::Request<super::UpgradeRequest>,
@@ -3314,7 +3323,7 @@ pub mod machine_service_server {
             tonic::Response<super::CheckRollbackResponse>,
             tonic::Status,
         >;
-        /// The minors of Kubernetes and etcd that this system has, and those that run.
+        /// Reports the Kubernetes and etcd minor versions that the OS image contains, and those that are running.
         async fn get_minors(
             &self,
             request: tonic::Request<super::GetMinorsRequest>,
@@ -3322,7 +3331,8 @@ pub mod machine_service_server {
             tonic::Response<super::GetMinorsResponse>,
             tonic::Status,
         >;
-        /// One part of this machine goes to a later minor. It is a rollout's step: the order among machines is the caller's business.
+        /// Upgrades one component of this machine to a later minor version. This is one step of a rollout: the caller must
+        /// choose a safe order of machines.
         async fn raise_minor(
             &self,
             request: tonic::Request<super::RaiseMinorRequest>,
@@ -3341,12 +3351,13 @@ pub mod machine_service_server {
             tonic::Response<super::ShutdownResponse>,
             tonic::Status,
         >;
-        /// Takes the machine out of its cluster and restarts it; it wipes its disks then, and waits for a config.
+        /// Removes the machine from its cluster and reboots it. The machine then wipes its disks and waits for a new config.
         async fn reset(
             &self,
             request: tonic::Request<super::ResetRequest>,
         ) -> std::result::Result<tonic::Response<super::ResetResponse>, tonic::Status>;
-        /// Calls off the open reboot, shutdown, upgrade or reset. FAILED_PRECONDITION where there is none, or it is too late.
+        /// Cancels the reboot, shutdown, upgrade or reset in progress. Returns FAILED_PRECONDITION if there is no such
+        /// operation, or if it is too late.
         async fn cancel_order(
             &self,
             request: tonic::Request<super::CancelOrderRequest>,
@@ -3362,7 +3373,7 @@ pub mod machine_service_server {
             tonic::Response<super::PreviewDrainResponse>,
             tonic::Status,
         >;
-        /// Deletes the Node of a machine that was reset: a worker may not delete its own. Control planes only.
+        /// Deletes the Node of a machine that was reset, because a worker may not delete its own Node. Control planes only.
         async fn delete_node(
             &self,
             request: tonic::Request<super::DeleteNodeRequest>,
@@ -3370,7 +3381,7 @@ pub mod machine_service_server {
             tonic::Response<super::DeleteNodeResponse>,
             tonic::Status,
         >;
-        /// Bootstrap tokens, by which nodes join with kubeadm. Control planes only.
+        /// These three calls manage the bootstrap tokens that kubeadm join uses. Control planes only.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -5432,8 +5443,8 @@ pub mod rollout_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// A whole cluster goes to one version, machine by machine. Served by control planes, each of which sees the same; other machines answer
-    /// FAILED_PRECONDITION, and one without an API server UNAVAILABLE.
+    /// Upgrades a whole cluster, machine by machine. Every control plane serves the same rollout. Other machines return
+    /// FAILED_PRECONDITION, and a control plane without an API server returns UNAVAILABLE.
     #[derive(Debug, Clone)]
     pub struct RolloutServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5514,7 +5525,8 @@ pub mod rollout_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// First the order, then the release's parts. For the release of a rollout that is open, it only takes the release again.
+        /// Starts a rollout. Send the RolloutOrder first, then the release's parts. If a rollout of this release is already in
+        /// progress, the call only uploads the release again.
         pub async fn start_rollout(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -5541,7 +5553,7 @@ pub mod rollout_service_client {
                 .insert(GrpcMethod::new("machine.v1.RolloutService", "StartRollout"));
             self.inner.streaming(req, path, codec).await
         }
-        /// The cluster's last one. NOT_FOUND where there was none.
+        /// Returns the cluster's latest rollout, or NOT_FOUND if there has been none.
         pub async fn get_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRolloutRequest>,
@@ -5563,7 +5575,7 @@ pub mod rollout_service_client {
                 .insert(GrpcMethod::new("machine.v1.RolloutService", "GetRollout"));
             self.inner.unary(req, path, codec).await
         }
-        /// No further machine begins.
+        /// Pauses the rollout. Machines that are already upgrading finish.
         pub async fn pause_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::PauseRolloutRequest>,
@@ -5585,7 +5597,7 @@ pub mod rollout_service_client {
                 .insert(GrpcMethod::new("machine.v1.RolloutService", "PauseRollout"));
             self.inner.unary(req, path, codec).await
         }
-        /// Goes on after a pause or a failure.
+        /// Resumes the rollout after a pause or a failure.
         pub async fn resume_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::ResumeRolloutRequest>,
@@ -5607,7 +5619,7 @@ pub mod rollout_service_client {
                 .insert(GrpcMethod::new("machine.v1.RolloutService", "ResumeRollout"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends it. Machines that have not gone down yet stay.
+        /// Aborts the rollout. Machines that have not rebooted yet stay up.
         pub async fn abort_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortRolloutRequest>,
@@ -5629,7 +5641,8 @@ pub mod rollout_service_client {
                 .insert(GrpcMethod::new("machine.v1.RolloutService", "AbortRollout"));
             self.inner.unary(req, path, codec).await
         }
-        /// The release of the open rollout, as PrepareUpgrade takes it: control planes have it from each other. NOT_FOUND where it is not here.
+        /// Streams the current rollout's release, in the format of PrepareUpgrade. Control planes fetch the release from each
+        /// other with this call. Returns NOT_FOUND if this machine does not have it.
         pub async fn get_release(
             &mut self,
             request: impl tonic::IntoRequest<super::GetReleaseRequest>,
@@ -5675,7 +5688,8 @@ pub mod rollout_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// First the order, then the release's parts. For the release of a rollout that is open, it only takes the release again.
+        /// Starts a rollout. Send the RolloutOrder first, then the release's parts. If a rollout of this release is already in
+        /// progress, the call only uploads the release again.
         async fn start_rollout(
             &self,
             request: tonic::Request<tonic::Streaming<super::StartRolloutRequest>>,
@@ -5683,22 +5697,22 @@ pub mod rollout_service_server {
             tonic::Response<Self::StartRolloutStream>,
             tonic::Status,
         >;
-        /// The cluster's last one. NOT_FOUND where there was none.
+        /// Returns the cluster's latest rollout, or NOT_FOUND if there has been none.
         async fn get_rollout(
             &self,
             request: tonic::Request<super::GetRolloutRequest>,
         ) -> std::result::Result<tonic::Response<super::Rollout>, tonic::Status>;
-        /// No further machine begins.
+        /// Pauses the rollout. Machines that are already upgrading finish.
         async fn pause_rollout(
             &self,
             request: tonic::Request<super::PauseRolloutRequest>,
         ) -> std::result::Result<tonic::Response<super::Rollout>, tonic::Status>;
-        /// Goes on after a pause or a failure.
+        /// Resumes the rollout after a pause or a failure.
         async fn resume_rollout(
             &self,
             request: tonic::Request<super::ResumeRolloutRequest>,
         ) -> std::result::Result<tonic::Response<super::Rollout>, tonic::Status>;
-        /// Ends it. Machines that have not gone down yet stay.
+        /// Aborts the rollout. Machines that have not rebooted yet stay up.
         async fn abort_rollout(
             &self,
             request: tonic::Request<super::AbortRolloutRequest>,
@@ -5709,14 +5723,15 @@ pub mod rollout_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// The release of the open rollout, as PrepareUpgrade takes it: control planes have it from each other. NOT_FOUND where it is not here.
+        /// Streams the current rollout's release, in the format of PrepareUpgrade. Control planes fetch the release from each
+        /// other with this call. Returns NOT_FOUND if this machine does not have it.
         async fn get_release(
             &self,
             request: tonic::Request<super::GetReleaseRequest>,
         ) -> std::result::Result<tonic::Response<Self::GetReleaseStream>, tonic::Status>;
     }
-    /// A whole cluster goes to one version, machine by machine. Served by control planes, each of which sees the same; other machines answer
-    /// FAILED_PRECONDITION, and one without an API server UNAVAILABLE.
+    /// Upgrades a whole cluster, machine by machine. Every control plane serves the same rollout. Other machines return
+    /// FAILED_PRECONDITION, and a control plane without an API server returns UNAVAILABLE.
     #[derive(Debug)]
     pub struct RolloutServiceServer<T> {
         inner: Arc<T>,
