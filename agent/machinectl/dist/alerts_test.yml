@@ -13,8 +13,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, job: machined, instance: a, machine: cp1}
       exp_annotations:
-        summary: "cp1 does not answer at its machine API."
-        runbook: "machinectl health -n cp1; its console says what it waits for."
+        summary: "The machine API of cp1 is unreachable."
+        runbook: "Run machinectl health -n cp1, and check the machine's console."
 - interval: 1m
   input_series:
   - {series: 'machined_condition_since_seconds{machine="cp1",condition="disk-full",object="/var"}', values: '60x20'}
@@ -26,7 +26,7 @@ tests:
     - exp_labels: {severity: warning, machine: cp1, condition: disk-full, object: /var}
       exp_annotations:
         summary: "cp1: disk-full /var."
-        runbook: "machinectl health -n cp1 says why, and what to do."
+        runbook: "Run machinectl health -n cp1 for the cause and the next step."
 - interval: 1m
   input_series:
   - {series: 'machined_settled{machine="cp1"}', values: '0x40'}
@@ -37,8 +37,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, machine: cp1}
       exp_annotations:
-        summary: "cp1 is not as its config says."
-        runbook: "machinectl status -n cp1 names the stage that waits, and for what."
+        summary: "The config of cp1 has not taken effect for 30 minutes."
+        runbook: "Run machinectl status -n cp1 to see which stage is waiting, and why."
 - interval: 1m
   input_series:
   - {series: 'machined_node_ready{instance="a",machine="w1"}', values: '0x20'}
@@ -51,8 +51,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, instance: a, machine: w1}
       exp_annotations:
-        summary: "The node of w1 is not Ready."
-        runbook: "machinectl status -n w1; kubectl describe node."
+        summary: "Node w1 is not Ready."
+        runbook: "Run machinectl status -n w1 and kubectl describe node."
 - interval: 1m
   input_series:
   - {series: 'machined_file_system_free_bytes{machine="cp1",mount="/var"}', values: '10x20'}
@@ -63,8 +63,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, machine: cp1, mount: /var}
       exp_annotations:
-        summary: "/var of cp1 has 10% left."
-        runbook: "Delete pods or images that fill /var; for /var/lib/etcd machinectl etcd defrag."
+        summary: "/var on cp1 has only 10% free space."
+        runbook: "For /var, delete the pods or images that fill it. For /var/lib/etcd, run machinectl etcd defrag."
 - interval: 1m
   input_series:
   - {series: 'machined_certificate_end_seconds{machine="cp1",certificate="apiserver"}', values: '867660x80'}
@@ -75,8 +75,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, machine: cp1, certificate: apiserver}
       exp_annotations:
-        summary: "The certificate apiserver of cp1 ends in 10d 0h 0m 0s, and was not renewed."
-        runbook: "machinectl status -n cp1 says why the stage certs waits."
+        summary: "Certificate apiserver on cp1 expires in 10d 0h 0m 0s and has not been renewed."
+        runbook: "Run machinectl status -n cp1 to see why the certs stage is waiting."
 - interval: 1m
   input_series:
   - {series: 'machined_unit_restarts_total{machine="cp1",unit="kubelet.service"}', values: '0+1x30'}
@@ -87,8 +87,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, machine: cp1, unit: kubelet.service}
       exp_annotations:
-        summary: "kubelet.service of cp1 ends again and again."
-        runbook: "machinectl logs -n cp1 UNIT; of a pod, machinectl health quotes its last lines."
+        summary: "kubelet.service on cp1 has restarted more than five times in an hour."
+        runbook: "For a unit, run machinectl logs -n cp1 UNIT. For a static pod, machinectl health shows the last log lines."
 - interval: 1m
   input_series:
   - {series: 'etcd_server_has_leader{machine="cp1"}', values: '1 0x10'}
@@ -106,36 +106,36 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, machine: cp1}
       exp_annotations:
-        summary: "etcd has no leader, by the word of cp1: the cluster takes no writes."
-        runbook: "machinectl etcd status; where members are lost for good, machinectl etcd recover."
+        summary: "The etcd member on cp1 has no leader, and cannot accept writes."
+        runbook: "Run machinectl etcd status. If quorum is permanently lost, run machinectl etcd recover."
   - eval_time: 11m
     alertname: EtcdMemberSilent
     exp_alerts:
     - exp_labels: {severity: critical, machine: cp2, votes: "yes", answers: "no"}
       exp_annotations:
-        summary: "1 member of etcd does not answer: one more loss may cost the quorum."
-        runbook: "machinectl etcd members names it; a machine that is gone for good: machinectl etcd remove."
+        summary: "Unreachable etcd members: 1. Another failure may cause the loss of quorum."
+        runbook: "Run machinectl etcd members. If a machine is permanently gone, run machinectl etcd remove."
   - eval_time: 11m
     alertname: EtcdDatabaseFills
     exp_alerts:
     - exp_labels: {severity: critical, machine: cp1}
       exp_annotations:
-        summary: "etcd on cp1 uses 90% of what it may: it takes no writes when that is full."
-        runbook: "machinectl etcd defrag; then look for what fills it, mostly events or custom resources."
+        summary: "etcd on cp1 uses 90% of its quota. etcd refuses writes when the quota is reached."
+        runbook: "Run machinectl etcd defrag. Then find the objects that fill the database, usually events or custom resources."
   - eval_time: 30m
     alertname: EtcdDiskSlow
     exp_alerts:
     - exp_labels: {severity: warning, machine: cp1}
       exp_annotations:
-        summary: "The disk of cp1 takes 254.7ms to keep a write of etcd; 10 ms are good."
-        runbook: "Give etcd a faster disk, or the machine less to write; machinectl etcd forfeit-leadership until then."
+        summary: "On cp1, etcd's p99 fsync latency is 254.7ms. It should be below 10 ms."
+        runbook: "Give etcd a faster disk, or reduce other writes. Until then, run machinectl etcd forfeit-leadership on this machine."
   - eval_time: 30m
     alertname: EtcdLeaderChanges
     exp_alerts:
     - exp_labels: {severity: warning, machine: cp1}
       exp_annotations:
-        summary: "etcd has had 30 leaders within an hour, by the word of cp1."
-        runbook: "Slow disks or a lossy network: EtcdDiskSlow, and the network between control planes."
+        summary: "etcd changed its leader 30 times in an hour, according to cp1."
+        runbook: "Check for the EtcdDiskSlow alert, and for packet loss between the control planes."
 - interval: 1m
   input_series:
   - {series: 'machined_etcd_backup_taken_seconds{machine="cp1"}', values: '0x400'}
@@ -150,8 +150,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, machine: cp1}
       exp_annotations:
-        summary: "The last proven copy of etcd's data is 3h 2m 0s old, by the word of cp1."
-        runbook: "machinectl health says what fails; machinectl etcd backups lists what there is; machinectl etcd snapshot takes one by hand."
+        summary: "The last verified etcd backup is 3h 2m 0s old, according to cp1."
+        runbook: "Run machinectl health for the cause, and machinectl etcd backups for the existing backups. Take a manual snapshot with machinectl etcd snapshot."
 - interval: 1m
   input_series:
   - {series: 'machined_rollout{machine="cp1",version="1.2.0",state="held"}', values: '1x130 stale'}
@@ -165,12 +165,12 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, version: 1.2.0}
       exp_annotations:
-        summary: "The rollout of 1.2.0 has been held for two hours."
-        runbook: "machinectl rollout status names the gate or the machine that holds it."
+        summary: "The rollout of 1.2.0 has been blocked for two hours."
+        runbook: "Run machinectl rollout status to see which gate or machine blocks the rollout."
   - eval_time: 140m
     alertname: RolloutStopped
     exp_alerts:
     - exp_labels: {severity: warning, version: 1.2.0}
       exp_annotations:
-        summary: "The rollout of 1.2.0 has stopped at a machine that failed."
-        runbook: "machinectl rollout status names the machine, the reason, and how to go on."
+        summary: "The rollout of 1.2.0 has stopped because a machine failed."
+        runbook: "Run machinectl rollout status for the machine, the reason and the next step."
