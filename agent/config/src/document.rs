@@ -28,10 +28,10 @@ pub(crate) use syslog::*;
 pub const API_VERSION: &str = "machined/v1";
 /// The `kind` of the document without secrets.
 pub const MACHINE_CONFIG: &str = "MachineConfig";
-/// The `kind` of the document with them.
+/// The `kind` of the document with secrets.
 pub(crate) const CLUSTER_SECRETS: &str = "ClusterSecrets";
 
-/// Everything one machine should be, without secrets.
+/// The desired state of one machine, without secrets.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "MachineConfig")]
@@ -44,8 +44,8 @@ pub(crate) struct MachineDocument {
     #[schemars(extend("const" = MACHINE_CONFIG))]
     #[allow(dead_code, reason = "judged before the shape is")]
     pub(crate) kind: String,
-    /// What is this machine's own.
+    /// Settings for this machine only.
     pub(crate) machine: MachineSection,
-    /// What all machines of the cluster share.
+    /// Settings that all machines of the cluster share.
     pub(crate) cluster: ClusterSection,
 }

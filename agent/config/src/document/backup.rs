@@ -1,19 +1,19 @@
-//! Copies of etcd's data that are taken by themselves.
+//! Automatic etcd backups.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// Copies of etcd's data. One machine takes each, restores it beside its etcd and reads it; only then it counts, and the
-/// oldest one goes.
+/// Automatic etcd backups. One machine takes each backup, and verifies it by restoring it into a temporary etcd. The oldest backup is
+/// deleted only after that.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "EtcdBackup")]
 pub(crate) struct EtcdBackupSection {
-    /// How often, as `6h` or `7d`: 15 minutes to 30 days.
+    /// The time between backups, such as `6h` or `7d`: 15 minutes to 30 days.
     pub(crate) interval: String,
-    /// How many each machine keeps, 1 to 100.
+    /// The number of backups that each machine keeps, 1 to 100.
     pub(crate) keep: u32,
-    /// Where they are sent, too. What machines are there is `backupStore` of the `ClusterSecrets`.
+    /// Also uploads backups to S3. The credentials are `backupStore` in the `ClusterSecrets`.
     pub(crate) s3: Option<BackupStoreSection>,
 }
 
@@ -27,28 +27,29 @@ impl Default for EtcdBackupSection {
     }
 }
 
-/// A bucket of storage that speaks S3. It is reached as `machine.proxy` and `machine.trustedCAs` say.
+/// A bucket in S3-compatible storage. Connections use `machine.proxy` and `machine.trustedCAs`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "BackupStore")]
 pub(crate) struct BackupStoreSection {
-    /// Its URL without the bucket, `https://s3.example`. One that begins with `http://` needs `recipients`.
+    /// The storage's URL without the bucket, such as `https://s3.example`. An `http://` URL requires `recipients`.
     pub(crate) endpoint: String,
-    /// The region; most storage but Amazon's has none and takes this one.
+    /// The region. Most providers other than Amazon accept the default.
     #[serde(default = "region")]
     pub(crate) region: String,
-    /// The bucket. It has to be there.
+    /// The name of an existing bucket.
     pub(crate) bucket: String,
-    /// What the names in the bucket begin with; the cluster's name and id follow.
+    /// The prefix of the object names. The cluster's name and ID are appended to it.
     #[serde(default)]
     pub(crate) prefix: String,
-    /// Whether the bucket is a part of the path, and not of the host's name.
+    /// Whether to put the bucket into the URL's path instead of its host name.
     #[serde(default = "yes")]
     pub(crate) path_style: bool,
-    /// How many are kept there, 1 to 10000; as many as on a machine without it. 0: none is removed, as where the key may not
-    /// delete and the bucket has a rule of its own.
+    /// The number of backups to keep in the bucket, 1 to 10000. Defaults to the number that a machine keeps. With 0, no backup is deleted:
+    /// use this if the bucket has a lifecycle rule, or the access key may not delete.
     pub(crate) keep: Option<u32>,
-    /// The recipients that copies are encrypted for before they are sent: public keys of `age`, `age1…`. Without any they are sent as they are.
+    /// `age` public keys (`age1…`) for which backups are encrypted before the upload. Without recipients, backups are uploaded
+    /// unencrypted.
     #[serde(default)]
     pub(crate) recipients: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! The part that all machines of a cluster share.
+//! The `cluster` section, which all machines share.
 
 use std::collections::BTreeMap;
 
@@ -8,39 +8,36 @@ use serde::Deserialize;
 use super::{ArgSection, EtcdBackupSection};
 use crate::types::{EtcdRunAs, KubernetesVersion, PathType, ProxyMode};
 
-/// What all machines of the cluster share.
+/// Settings that all machines of the cluster share.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Cluster")]
 pub(crate) struct ClusterSection {
     /// The cluster's name: a lower-case RFC 1123 label.
     pub(crate) name: String,
-    /// What tells this cluster from any other, also from one of the same name: 8 to 64 of `0-9`,
-    /// `a-f` and `-`. Made by `machinectl gen config`; never changes.
+    /// A unique ID that distinguishes clusters of the same name: 8 to 64 characters of `0-9`, `a-f` and `-`. `machinectl gen config`
+    /// generates the ID, and it cannot be changed.
     pub(crate) id: String,
-    /// Where the Kubernetes API is reached by everyone, `host:port`; the port defaults to 6443. A
-    /// load balancer, a name, or the address of the only control plane machine.
+    /// The Kubernetes API endpoint, as `host:port`. The port defaults to 6443. Use a load balancer, a DNS name, or the address of the only
+    /// control plane.
     pub(crate) control_plane_endpoint: String,
-    /// Addresses of control plane machines, as far as they are known beforehand. A control plane that joins
-    /// asks there for the cluster's members of etcd before it asks at the endpoint, which may not
-    /// answer yet; machines of role `etcd` let them in by it. The list may be incomplete or old: an address that is
-    /// no longer in use is asked in vain. But an
-    /// address that is another host's by now has to go, for the firewall counts them all among the cluster's
-    /// machines.
+    /// The control plane addresses that are known in advance. A joining control plane looks for the etcd members at these addresses before
+    /// it tries the endpoint, which may not respond yet. Dedicated etcd machines allow these addresses through their firewall. The list
+    /// may be incomplete, and an unused address does no harm. Remove an address once another host has it, because the firewall treats
+    /// every listed address as a cluster node.
     #[serde(default)]
     pub(crate) control_planes: Vec<String>,
-    /// An address that one control plane machine holds at a time, one whose API server is ready.
-    /// Without it the endpoint is a machine's own address, a name, or an outside load balancer.
+    /// A virtual IP, held by one control plane whose API server is ready. Without it, the endpoint must be a machine's own address, a DNS
+    /// name or an external load balancer.
     #[serde(rename = "virtualIP")]
     pub(crate) virtual_ip: Option<VirtualIpSection>,
-    /// Whether every node has a load balancer before the API servers, on its loopback device, for kubelet
-    /// and kube-proxy. Without it: where there is a virtual IP. Of use wherever there are several control
-    /// planes; all machines of a cluster say the same.
+    /// Whether each node runs a load balancer for the API servers on its loopback interface, which kubelet and kube-proxy use. Defaults to
+    /// on if there is a virtual IP. Useful with several control planes. Must be the same on all machines.
     pub(crate) node_load_balancer: Option<bool>,
     /// The Kubernetes version.
     #[schemars(description = format!(
-        "The Kubernetes version: the minor, for example `{}`, and the patch is the image's; or all of it, for example `{}`, which \
-         images of a registry need. {} are known.",
+        "The Kubernetes version. A minor version such as `{}` uses the patch version in the OS image. Images from a registry need a \
+         full version such as `{}`. Supported versions: {}.",
         KubernetesVersion::NEWEST.minor_alone(),
         KubernetesVersion::NEWEST,
         KubernetesVersion::known()
@@ -49,33 +46,32 @@ pub(crate) struct ClusterSection {
     /// The cluster's address ranges and domain.
     #[serde(default)]
     pub(crate) networking: NetworkingSection,
-    /// What kube-apiserver gets beyond its defaults.
+    /// Settings for kube-apiserver.
     #[serde(default)]
     pub(crate) api_server: ApiServerSection,
-    /// What kube-controller-manager gets beyond its defaults.
+    /// Settings for kube-controller-manager.
     #[serde(default)]
     pub(crate) controller_manager: ComponentSection,
-    /// What kube-scheduler gets beyond its defaults.
+    /// Settings for kube-scheduler.
     #[serde(default)]
     pub(crate) scheduler: SchedulerSection,
-    /// What etcd gets beyond its defaults.
+    /// Settings for etcd.
     #[serde(default)]
     pub(crate) etcd: EtcdSection,
-    /// How pods reach each other. A text in its place is the `type`.
+    /// The pod network. A plain string sets `type`.
     #[serde(default)]
     pub(crate) network_addon: NetworkAddonSection,
-    /// How pods find services by name.
+    /// The cluster's DNS.
     #[serde(default)]
     pub(crate) dns: DnsSection,
-    /// How services' addresses lead to their pods.
+    /// Settings for kube-proxy.
     #[serde(default)]
     pub(crate) proxy: ProxySection,
     /// Manifests (YAML text, one or more documents each) applied once the cluster is up.
     #[serde(default)]
     pub(crate) extra_manifests: Vec<String>,
-    /// Where the control plane's programs come from: `embedded` for the image's own verified
-    /// binaries, or a registry prefix such as `registry.example/k8s`, below which
-    /// `kube-apiserver:<version>` and its siblings are found.
+    /// The source of the control plane components. `embedded` uses the verified binaries in the OS image. A registry prefix such as
+    /// `registry.example/k8s` pulls `kube-apiserver:<version>` and the other images from there.
     #[serde(default = "embedded")]
     pub(crate) image: String,
     /// Whether pods may be scheduled on control plane machines.
@@ -83,22 +79,22 @@ pub(crate) struct ClusterSection {
     pub(crate) allow_scheduling_on_control_planes: bool,
 }
 
-/// An address that moves between control plane machines, by VRRP. They must share a link. A text in its place is the
-/// `address`.
+/// A virtual IP that fails over between control planes, using VRRP. The control planes must be on the same layer 2 network. A plain string
+/// sets `address`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "VirtualIP", extend("x-text" = "address"))]
 pub(crate) struct VirtualIpSection {
-    /// The address, of the family of the nodes' own: the host of `controlPlaneEndpoint`, or what that
-    /// name leads to.
+    /// The virtual IP. It must have the address family of the node IPs, and be the host of `controlPlaneEndpoint` or the address that this
+    /// host resolves to.
     pub(crate) address: String,
-    /// One of the other family, for clusters with both: the same control plane holds it, on the same interface.
+    /// A second virtual IP of the other address family, for dual-stack clusters. The same control plane holds it, on the same interface.
     pub(crate) second_address: Option<String>,
-    /// VRRP's virtual router id, 1 to 255: no other group of the link may have it.
+    /// The VRRP virtual router ID, 1 to 255. It must be unique on the layer 2 network.
     #[serde(default = "router_id", rename = "routerID")]
     pub(crate) router_id: u32,
-    /// Milliseconds between two advertisements of the holder, 10 to 40950 in steps of 10. After three
-    /// that did not come another machine takes over.
+    /// Milliseconds between VRRP advertisements, 10 to 40950 in steps of 10. Another control plane takes over after three missed
+    /// advertisements.
     #[serde(default = "advert_interval")]
     pub(crate) advert_interval_milliseconds: u32,
 }
@@ -119,8 +115,8 @@ pub(crate) struct NetworkingSection {
     /// The range of pod addresses in CIDR form; for dual stack one IPv4 and one IPv6 range,
     /// separated by a comma, the first family being the preferred one.
     pub(crate) pod_subnet: String,
-    /// The range of service addresses in CIDR form, of at most 20 host bits (IPv4: /12, IPv6:
-    /// /108); for dual stack as `podSubnet`, in the same order. Inside `podSubnet` only with the built-in network.
+    /// The range of service addresses in CIDR form, with at most 20 host bits (IPv4: /12, IPv6: /108). For dual stack, give two ranges in
+    /// the same order as in `podSubnet`. It may lie inside `podSubnet` only with the built-in network.
     pub(crate) service_subnet: String,
     /// The domain of services and pods.
     pub(crate) dns_domain: String,
@@ -136,107 +132,105 @@ impl Default for NetworkingSection {
     }
 }
 
-/// What kube-apiserver gets beyond its defaults.
+/// Settings for kube-apiserver.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "APIServer")]
 pub(crate) struct ApiServerSection {
-    /// Command line arguments; they replace all defaults of the same name. Those the agent itself
-    /// depends on are refused.
+    /// Extra command line arguments. Each replaces all default arguments of the same name. Arguments that the agent depends on are
+    /// refused.
     pub(crate) extra_args: Vec<ArgSection>,
     /// Host paths mounted into the pod.
     pub(crate) extra_volumes: Vec<VolumeSection>,
-    /// Further DNS names and IP addresses of the API server's certificate.
+    /// Extra DNS names and IP addresses for the API server's certificate.
     #[serde(rename = "certSANs")]
     pub(crate) cert_sans: Vec<String>,
-    /// How long the control plane's pods and etcd may take to start before they are started again, as
-    /// `4m0s`; 4 minutes without it, an hour at most. For machines slower than common.
+    /// How long the control plane's pods and etcd may take to start before they are restarted, such as `4m0s`. Defaults to 4 minutes, and
+    /// is at most an hour. Raise it for slow machines.
     #[schemars(with = "Option<String>")]
     pub(crate) timeout_for_control_plane: Option<String>,
-    /// What is written into the audit log: the text of a `Policy` (audit.k8s.io/v1). Unless `extraArgs` say where to, it goes
-    /// to `/var/log/kubernetes/audit.log`, at most 1 GB and 30 days of it.
+    /// The audit policy, as the text of a `Policy` (audit.k8s.io/v1). Unless `extraArgs` set another destination, the audit log is
+    /// `/var/log/kubernetes/audit.log`, limited to 1 GB and 30 days.
     pub(crate) audit_policy: Option<String>,
-    /// Settings of admission plugins, as PodSecurity's defaults: the text of an `AdmissionConfiguration`.
+    /// The text of an `AdmissionConfiguration`, for example with PodSecurity defaults.
     pub(crate) admission_configuration: Option<String>,
-    /// Authenticators, such as OIDC: the text of an `AuthenticationConfiguration`; from Kubernetes 1.30 on.
+    /// The text of an `AuthenticationConfiguration`, for example for OIDC. Requires Kubernetes 1.30 or later.
     pub(crate) authentication_configuration: Option<String>,
-    /// The chain of authorizers: the text of an `AuthorizationConfiguration`; from Kubernetes 1.30 on. `Node` and `RBAC` have
-    /// to be among them.
+    /// The text of an `AuthorizationConfiguration`, which must include the `Node` and `RBAC` authorizers. Requires Kubernetes 1.30 or
+    /// later.
     pub(crate) authorization_configuration: Option<String>,
-    /// Where traces of requests go: the text of a `TracingConfiguration`.
+    /// The text of a `TracingConfiguration`.
     pub(crate) tracing_configuration: Option<String>,
-    /// Further files by name, for arguments that name `/etc/kubernetes/files/NAME`. No secrets: whoever may read the config sees
-    /// them.
+    /// Extra files by name. Arguments refer to them as `/etc/kubernetes/files/NAME`. Do not put secrets here, because anyone who may read
+    /// the config can see them.
     pub(crate) files: BTreeMap<String, String>,
 }
 
-/// What kube-scheduler gets beyond its defaults.
+/// Settings for kube-scheduler.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "Scheduler")]
 pub(crate) struct SchedulerSection {
-    /// Command line arguments; they replace all defaults of the same name. Those the agent itself
-    /// depends on are refused.
+    /// Extra command line arguments. Each replaces all default arguments of the same name. Arguments that the agent depends on are
+    /// refused.
     pub(crate) extra_args: Vec<ArgSection>,
     /// Host paths mounted into the pod.
     pub(crate) extra_volumes: Vec<VolumeSection>,
-    /// Its profiles and plugins: the text of a `KubeSchedulerConfiguration`. Which kubeconfig it uses need not be said.
+    /// The text of a `KubeSchedulerConfiguration`, with profiles and plugins. You do not need to set its kubeconfig.
     pub(crate) config: Option<String>,
-    /// Further files by name, for arguments that name `/etc/kubernetes/files/NAME`.
+    /// Extra files by name. Arguments refer to them as `/etc/kubernetes/files/NAME`.
     pub(crate) files: BTreeMap<String, String>,
 }
 
-/// What one control plane component gets beyond its defaults.
+/// Settings for one control plane component.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "Component")]
 pub(crate) struct ComponentSection {
-    /// Command line arguments; they replace all defaults of the same name. Those the agent itself
-    /// depends on are refused.
+    /// Extra command line arguments. Each replaces all default arguments of the same name. Arguments that the agent depends on are
+    /// refused.
     pub(crate) extra_args: Vec<ArgSection>,
     /// Host paths mounted into the pod.
     pub(crate) extra_volumes: Vec<VolumeSection>,
-    /// Further files by name, for arguments that name `/etc/kubernetes/files/NAME`.
+    /// Extra files by name. Arguments refer to them as `/etc/kubernetes/files/NAME`.
     pub(crate) files: BTreeMap<String, String>,
 }
 
-/// What etcd gets beyond its defaults.
+/// Settings for etcd.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "Etcd")]
 pub(crate) struct EtcdSection {
-    /// As what a control plane's member runs; a pod without it. Never changes under a machine. A machine of
-    /// role `etcd` has no pods: with `members` it is `unit`.
+    /// How etcd runs on a control plane. Defaults to a static pod, and cannot be changed on a configured machine. Dedicated etcd machines
+    /// run no pods, so with `members` the value is `unit`.
     pub(crate) run_as: Option<EtcdRunAs>,
-    /// Command line arguments; they replace all defaults of the same name. Those the agent itself
-    /// depends on (membership, addresses, certificates) are refused.
+    /// Extra command line arguments. Each replaces all default arguments of the same name. Arguments that the agent depends on
+    /// (membership, addresses and certificates) are refused.
     pub(crate) extra_args: Vec<ArgSection>,
-    /// Host paths mounted into the pod; a unit has none.
+    /// Host paths mounted into the pod. Not available if etcd runs as a unit.
     pub(crate) extra_volumes: Vec<VolumeSection>,
-    /// Further DNS names and IP addresses of etcd's server certificate.
+    /// Extra DNS names and IP addresses for etcd's server certificate.
     #[serde(rename = "serverCertSANs")]
     pub(crate) server_cert_sans: Vec<String>,
-    /// Further DNS names and IP addresses of etcd's peer certificate.
+    /// Extra DNS names and IP addresses for etcd's peer certificate.
     #[serde(rename = "peerCertSANs")]
     pub(crate) peer_cert_sans: Vec<String>,
-    /// The addresses of the machines of role `etcd`, where the cluster's members run on machines of their
-    /// own: that is where these find each other, and what API servers ask. No control plane has a member
-    /// then. All machines of a cluster say the same, and whether there are any never changes.
+    /// The addresses of the dedicated etcd machines (role `etcd`). These machines use the list to find each other, and the API servers
+    /// connect to them. Control planes then run no etcd. The list must be the same on all machines, and a cluster cannot switch to or from
+    /// dedicated machines.
     pub(crate) members: Vec<String>,
-    /// An etcd that somebody else runs. No machine of the cluster has a member of its own then, and
-    /// what members get beyond their defaults is refused.
+    /// Uses an external etcd cluster. No machine then runs etcd, and the other etcd settings are refused.
     pub(crate) external: Option<ExternalEtcdSection>,
-    /// Copies of etcd's data that its machines take by themselves. None without it.
+    /// Turns on automatic etcd backups. By default there are none.
     pub(crate) backup: Option<EtcdBackupSection>,
 }
 
-/// An etcd outside the cluster's machines. What the API servers prove themselves by to it is
-/// `externalEtcd` of the `ClusterSecrets`.
+/// An external etcd cluster. The API servers' client certificate is `externalEtcd` in the `ClusterSecrets`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "ExternalEtcd")]
 pub(crate) struct ExternalEtcdSection {
-    /// Where its members serve clients, each `https://host:port`.
+    /// The client URLs of the etcd members, each as `https://host:port`.
     pub(crate) endpoints: Vec<String>,
 }
 
@@ -251,48 +245,46 @@ pub(crate) struct VolumeSection {
     pub(crate) host_path: String,
     /// The absolute path in the pod.
     pub(crate) mount_path: String,
-    /// Whether the pod may only read it.
+    /// Whether the volume is mounted read-only.
     #[serde(default)]
     pub(crate) read_only: bool,
-    /// What must be at the host path before the pod starts. Without it nothing is checked.
+    /// The type of file that must exist at the host path before the pod starts. By default nothing is checked.
     pub(crate) path_type: Option<PathType>,
 }
 
-/// How pods reach each other.
+/// The pod network.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "NetworkAddon", extend("x-text" = "type"))]
 pub(crate) struct NetworkAddonSection {
-    /// Which network.
+    /// The type of pod network.
     #[serde(rename = "type")]
     pub(crate) kind: NetworkAddonKind,
     /// For type `manifests`: YAML text, one or more documents each.
     pub(crate) manifests: Vec<String>,
 }
 
-/// How pods find services by name: CoreDNS, at the address that kubelets tell pods. Which names it answers is in
-/// its Corefile, the ConfigMap `coredns` in `kube-system`, which is yours to change.
+/// CoreDNS, at the address that kubelet gives to pods. You may edit its Corefile, which is the ConfigMap `coredns` in `kube-system`.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "DNS")]
 pub(crate) struct DnsSection {
-    /// Whether the cluster gets it. Without it: unless a manifest of this config has a Service `kube-dns` in
-    /// `kube-system`.
+    /// Whether to install CoreDNS. Defaults to on, unless a manifest in this config has a Service `kube-dns` in `kube-system`.
     pub(crate) enabled: Option<bool>,
 }
 
-/// How services' addresses lead to their pods: kube-proxy.
+/// Settings for kube-proxy, which routes service addresses to pods.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "Proxy")]
 pub(crate) struct ProxySection {
-    /// Whether the cluster gets it. Without it somebody else has to do its work, as Cilium can: what it left on each
-    /// node is cleared away.
+    /// Whether to install kube-proxy. If you turn it off, you need a replacement such as Cilium, and each node removes the rules that
+    /// kube-proxy left.
     pub(crate) enabled: bool,
-    /// How it does it.
+    /// kube-proxy's mode.
     pub(crate) mode: ProxyMode,
-    /// Fields merged over its `KubeProxyConfiguration` (RFC 7396: null removes). Those the agent itself depends on
-    /// are refused.
+    /// Fields that are merged into the `KubeProxyConfiguration` (RFC 7396: null removes a field). Fields that the agent depends on are
+    /// refused.
     pub(crate) extra_config: serde_json::Map<String, serde_json::Value>,
 }
 
@@ -306,16 +298,16 @@ impl Default for ProxySection {
     }
 }
 
-/// Which pod network.
+/// The type of pod network.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Deserialize, serde::Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NetworkAddonKind {
     /// The built-in bridge, with routes between machines.
     #[default]
     Bridge,
-    /// Nothing; someone else installs a network.
+    /// No pod network: you install your own.
     None,
-    /// The manifests beside it.
+    /// The network in `manifests`.
     Manifests,
 }
 

@@ -1,15 +1,15 @@
-//! What a machine is to do with its own hardware.
+//! The watchdog, swap and iSCSI.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The timer that restarts a machine which does not answer it any more. A text in its place is the `timeout`.
+/// The hardware watchdog, which resets a machine that hangs. A plain string sets `timeout`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Watchdog", extend("x-text" = "timeout"))]
 pub(crate) struct WatchdogSection {
-    /// After how long it restarts the machine, from `10s` to `10m`; devices know steps of their own, and the next greater one is
-    /// taken. systemd answers twice as often.
+    /// The time after which the watchdog resets a hung machine, from `10s` to `10m`. The device may round it up. systemd pings the
+    /// watchdog at half this interval.
     #[serde(default = "minute")]
     pub(crate) timeout: String,
 }
@@ -18,17 +18,18 @@ fn minute() -> String {
     "1m".to_owned()
 }
 
-/// Memory on the system's own disk, for pods of the class Burstable. Control planes' and system-critical pods, the machine's own
-/// programs and their keys are never there. A text in its place is the `size`.
+/// Swap on the system disk, for Burstable pods. Control plane pods, system-critical pods, and the machine's own services and keys are
+/// never swapped. A plain string sets `size`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Swap", extend("x-text" = "size"))]
 pub(crate) struct SwapSection {
-    /// How much, for example `8GiB`. Made anew in each boot; refused by the machine where a fifth of the disk would not stay free.
+    /// The size, for example `8GiB`. The swap file is recreated at each boot. The machine refuses a size that would leave less than a
+    /// fifth of the disk free.
     pub(crate) size: String,
 }
 
-/// Volumes that storage serves by iSCSI: Longhorn, OpenEBS and most storage drivers want it of a node.
+/// The iSCSI initiator, which Longhorn, OpenEBS and many other storage drivers need on each node.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Iscsi")]
@@ -36,7 +37,7 @@ pub(crate) struct IscsiSection {
     /// Whether `iscsid` runs.
     #[serde(default)]
     pub(crate) enabled: bool,
-    /// The machine's iSCSI initiator name, for example `iqn.2004-10.com.example:db1`. Without it: a name made of the cluster's id and
-    /// the hostname, which stays when the machine is installed again.
+    /// The machine's iSCSI initiator name, for example `iqn.2004-10.com.example:db1`. Defaults to a name made from the cluster ID and the
+    /// hostname, so it survives a reinstall.
     pub(crate) initiator_name: Option<String>,
 }

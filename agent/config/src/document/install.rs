@@ -1,20 +1,20 @@
-//! Which disk a machine is put on, and what its other disks are for.
+//! The install disk and data volumes.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// Where the machine is installed when it starts from a medium. Afterwards it says nothing any more.
+/// Where to install the OS when the machine boots from the installer image. Ignored after the install.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Install")]
 pub(crate) struct InstallSection {
-    /// The disk. Without it: the only one that is large enough and empty.
+    /// The install disk. Defaults to the only disk that is empty and large enough.
     #[serde(default)]
     pub(crate) disk: DiskSection,
 }
 
-/// A disk, by all that is said of it: exactly one of the machine's may fit. One that has data is
-/// overwritten only where `serial` or `wwn` names it. A text in its place is the `path`.
+/// Selects a disk. Exactly one disk must match all fields that are set. A disk with data is overwritten only if `serial` or `wwn` selects
+/// it. A plain string sets `path`.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Disk", extend("x-text" = "path"))]
@@ -23,31 +23,29 @@ pub(crate) struct DiskSection {
     pub(crate) serial: Option<String>,
     /// The world wide name, for example `0x5000c500a1b2c3d4` or `eui.0025385b71b0a2f1`.
     pub(crate) wwn: Option<String>,
-    /// The model; `*` and `?` match any letters, for example `Samsung*`.
+    /// The model, with the wildcards `*` and `?`, for example `Samsung*`.
     pub(crate) model: Option<String>,
-    /// The size as it is printed on the disk, for example `480GB`, or a bound, for example `>= 1TB`.
+    /// The size as printed on the disk, for example `480GB`, or a comparison, for example `>= 1TB`.
     pub(crate) size: Option<String>,
-    /// The device, for example `/dev/nvme0n1`, or a link of udev's that leads to it. The kernel may
-    /// count disks differently at each start.
+    /// The device, for example `/dev/nvme0n1`, or a udev symlink to it. Kernel device names may change between boots.
     pub(crate) path: Option<String>,
 }
 
-/// A further disk, with one file system for pods: local volumes, Longhorn, OpenEBS.
+/// A data disk with one file system for pods, for example for local volumes, Longhorn or OpenEBS.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "DataVolume")]
 pub(crate) struct DataVolumeSection {
-    /// Its name, which its partition has too: a lower-case RFC 1123 label of at most 30 characters, and no name
-    /// of the machine's own partitions, but for `etcd` at `/var/lib/etcd`. By it the machine knows the disk
-    /// again, and keeps what is on it.
+    /// The name of the volume and of its partition: a lower-case RFC 1123 label of at most 30 characters. The names of system partitions
+    /// are not allowed, except `etcd` at `/var/lib/etcd`. The machine recognises the disk by this name, and keeps its data.
     pub(crate) name: String,
-    /// The disk. An empty one gets a partition with ext4.
+    /// The disk. An empty disk gets one ext4 partition.
     pub(crate) disk: DiskSection,
-    /// Where it is mounted: a folder that is empty or not there, for example `/var/lib/longhorn`.
+    /// The mount point: a directory that is empty or does not exist, for example `/var/lib/longhorn`.
     pub(crate) mount_path: String,
-    /// How much of the disk is taken, for example `200GB`. Without it: all.
+    /// The partition's size, for example `200GB`. Defaults to the whole disk.
     pub(crate) size: Option<String>,
-    /// Whether a disk that has other data may lose all of it. Only where `disk` has its `serial` or `wwn`.
+    /// Whether to erase a disk that holds other data. Requires `serial` or `wwn` in `disk`.
     #[serde(default)]
     pub(crate) erase: bool,
 }

@@ -1,4 +1,4 @@
-//! The part that is one machine's own.
+//! The `machine` section.
 
 use std::collections::BTreeMap;
 
@@ -11,114 +11,112 @@ use super::network::NetworkSection;
 use super::syslog::SyslogSection;
 use crate::types::{Role, TaintEffect};
 
-/// What is this machine's own.
+/// Settings for this machine only.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Machine")]
 pub(crate) struct MachineSection {
-    /// What the machine is for.
+    /// The machine's role in the cluster.
     pub(crate) role: Role,
     /// The machine's name and its node name: a lower-case RFC 1123 name of at most 63 characters.
     pub(crate) hostname: String,
-    /// Where it is installed when it starts from a medium.
+    /// Where to install the OS when the machine boots from the installer image.
     #[serde(default)]
     pub(crate) install: InstallSection,
-    /// Further disks, and where they are mounted.
+    /// Data disks and their mount points.
     #[serde(default)]
     pub(crate) volumes: Vec<DataVolumeSection>,
-    /// How the machine reaches others. Without it: DHCP on every Ethernet interface.
+    /// Network settings. Defaults to DHCP on every Ethernet interface.
     #[serde(default)]
     pub(crate) network: NetworkSection,
-    /// Which of the machine's addresses is the node's.
+    /// Selects the node IP from the machine's addresses.
     #[serde(default)]
     pub(crate) node_address: NodeAddressSection,
-    /// What the kubelet gets beyond its defaults.
+    /// Settings for kubelet.
     #[serde(default)]
     pub(crate) kubelet: KubeletSection,
-    /// What containerd gets beyond its defaults.
+    /// Settings for containerd.
     #[serde(default)]
     pub(crate) containerd: ContainerdSection,
-    /// Certificates of authorities that all of the machine's programs trust, beside those that are known everywhere: PEM.
+    /// CA certificates in PEM that all of the machine's components trust, in addition to the public CAs.
     #[serde(default, rename = "trustedCAs")]
     pub(crate) trusted_cas: Vec<String>,
-    /// Ed25519 keys by which releases of this system may be signed, beside those that the system trusts itself: PEM, `BEGIN PUBLIC KEY`.
+    /// Ed25519 public keys in PEM (`BEGIN PUBLIC KEY`) that may sign OS releases, in addition to the keys that the image trusts.
     #[serde(default)]
     pub(crate) release_keys: Vec<String>,
-    /// Where requests to the outside go, for containerd, and for API server and controller manager.
+    /// The HTTP proxy for containerd, the API server and the controller manager.
     pub(crate) proxy: Option<OutgoingProxySection>,
-    /// Where the logs of the machine's programs go, too. Without it they stay here.
+    /// Forwards the machine's logs to a syslog server. By default, logs stay on the machine.
     pub(crate) syslog: Option<SyslogSection>,
-    /// Kernel parameters by dotted name, for example `net.core.somaxconn: "65535"`, or as a path where a part has dots of its
-    /// own, `net/ipv6/conf/bond0.70/disable_ipv6`. They are set over the machine's own.
+    /// Kernel parameters, which override the machine's defaults. Use the dotted name, for example `net.core.somaxconn: "65535"`. If a part
+    /// of the name contains a dot, use a path, for example `net/ipv6/conf/bond0.70/disable_ipv6`.
     #[serde(default)]
     pub(crate) sysctls: BTreeMap<String, String>,
-    /// Kernel modules to load at boot, for example `br_netfilter`, or with parameters, `nf_conntrack hashsize=131072`. One that is
-    /// loaded already takes new parameters with the next boot.
+    /// Kernel modules to load at boot, for example `br_netfilter`, optionally with parameters, for example `nf_conntrack hashsize=131072`.
+    /// If a module is already loaded, new parameters apply at the next boot.
     #[serde(default)]
     pub(crate) kernel_modules: Vec<String>,
-    /// Arguments of the kernel beside its own, for example `intel_iommu=on`, from the next boot on. Those that the image needs are
-    /// refused. A machine that does not come up with them three times starts without them.
+    /// Extra kernel arguments, for example `intel_iommu=on`. They apply at the next boot. Arguments that the image depends on are refused.
+    /// If the machine fails to boot with them three times, it boots without them.
     #[serde(default)]
     pub(crate) kernel_arguments: Vec<String>,
-    /// Rules for devices, one of udev's lines each, for example `SUBSYSTEM=="block", ATTR{queue/scheduler}="none"`. Devices that are
-    /// there when the config comes are gone through once more, as added.
+    /// udev rules, one per entry, for example `SUBSYSTEM=="block", ATTR{queue/scheduler}="none"`. When the rules change, an `add` event is
+    /// triggered for existing devices.
     #[serde(default)]
     pub(crate) udev_rules: Vec<String>,
-    /// Has the machine restarted by its hardware when it hangs. Without it: no watchdog.
+    /// Turns on the hardware watchdog, which resets the machine if it hangs. Off by default.
     pub(crate) watchdog: Option<WatchdogSection>,
-    /// Lets pods use more memory than there is. Without it: there is no swap.
+    /// Turns on swap for pods. Off by default.
     pub(crate) swap: Option<SwapSection>,
-    /// Volumes of storage by iSCSI.
+    /// The iSCSI initiator, for storage drivers.
     #[serde(default)]
     pub(crate) iscsi: IscsiSection,
-    /// Further DNS names and IP addresses of the machine API's certificate.
+    /// Extra DNS names and IP addresses for the machine API's certificate.
     #[serde(default, rename = "certSANs")]
     pub(crate) cert_sans: Vec<String>,
 }
 
-/// Which of the machine's addresses is the node's.
+/// Selects the node IP from the machine's addresses.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "NodeAddress")]
 pub(crate) struct NodeAddressSection {
-    /// Subnets in CIDR form; the node's address is the first one inside any of them. Without any:
-    /// the address of the default route. The firewall takes machines in these subnets, as those in
-    /// the subnet of the node's own address, for nodes.
+    /// Subnets in CIDR form. The node IP is the machine's first address in any of them, and defaults to the address of the default route's
+    /// interface. The firewall treats hosts in these subnets, and in the node IP's subnet, as cluster nodes.
     #[serde(default)]
     pub(crate) subnets: Vec<String>,
 }
 
-/// What the kubelet gets beyond its defaults.
+/// Settings for kubelet.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Kubelet")]
 pub(crate) struct KubeletSection {
-    /// Command line arguments. Those the agent itself depends on are refused.
+    /// Extra command line arguments. Arguments that the agent depends on are refused.
     #[serde(default)]
     pub(crate) extra_args: Vec<ArgSection>,
-    /// Fields of `KubeletConfiguration` (kubelet.config.k8s.io/v1beta1), merged over the rendered
-    /// ones; lists are replaced whole. Those the agent itself depends on are refused.
+    /// Fields that are merged into the `KubeletConfiguration` (kubelet.config.k8s.io/v1beta1). Lists are replaced as a whole. Fields that
+    /// the agent depends on are refused.
     #[serde(default)]
     pub(crate) extra_config: serde_json::Map<String, serde_json::Value>,
-    /// Labels of the node. Below `kubernetes.io` and `k8s.io` only those a kubelet may set itself, and a role:
-    /// `node-role.kubernetes.io/worker` on a worker, any but `control-plane` on a control plane. One that is taken out here
-    /// goes from the node.
+    /// Node labels. Under `kubernetes.io` and `k8s.io`, only the labels that kubelet may set and role labels are allowed:
+    /// `node-role.kubernetes.io/worker` on a worker, and any role except `control-plane` on a control plane. A label that you remove here
+    /// is removed from the node.
     #[serde(default)]
     pub(crate) node_labels: BTreeMap<String, String>,
-    /// Annotations of the node, for programs of the cluster that read them. One that is taken out here goes from
-    /// the node.
+    /// Node annotations. An annotation that you remove here is removed from the node.
     #[serde(default)]
     pub(crate) node_annotations: BTreeMap<String, String>,
     /// Taints the node registers with.
     #[serde(default)]
     pub(crate) taints: Vec<TaintSection>,
-    /// The node's address. Without it, or when empty: chosen by `machine.nodeAddress`.
+    /// The node IP. If empty, `machine.nodeAddress` selects it.
     #[serde(default, rename = "nodeIP")]
     pub(crate) node_ip: String,
 }
 
-/// One command line argument, `--name=value`. A name may occur several times. Where none does, the list may be a mapping of names
-/// to values.
+/// One command line argument, `--name=value`. A name may be repeated. If no name is repeated, you may write the list as a mapping from
+/// names to values.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Arg", extend("x-pair" = ["name", "value"]))]
@@ -143,62 +141,60 @@ pub(crate) struct TaintSection {
     pub(crate) effect: TaintEffect,
 }
 
-/// Where requests to the outside go. The cluster's own ranges, names and machines are asked directly by themselves. What a
-/// proxy wants to know of its user is `proxy` of the `ClusterSecrets`, which only containerd gets.
+/// The HTTP proxy for outgoing requests. The cluster's own subnets, names and machines bypass it automatically. The proxy's credentials
+/// are `proxy` in the `ClusterSecrets`, and only containerd gets them.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "OutgoingProxy")]
 pub(crate) struct OutgoingProxySection {
-    /// For `https://`, `http://HOST:PORT`. Without it that for `http://`.
+    /// The proxy for `https://` URLs, as `http://HOST:PORT`. Defaults to the value of `http`.
     #[serde(default)]
     pub(crate) https: String,
-    /// For `http://`. Without it that for `https://`.
+    /// The proxy for `http://` URLs. Defaults to the value of `https`.
     #[serde(default)]
     pub(crate) http: String,
-    /// Further hosts, domains (`.corp.example`), addresses and subnets that are asked directly.
+    /// Extra hosts, domains (`.corp.example`), addresses and subnets that bypass the proxy.
     #[serde(default)]
     pub(crate) exceptions: Vec<String>,
 }
 
-/// What containerd gets beyond its defaults.
+/// Settings for containerd.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Containerd")]
 pub(crate) struct ContainerdSection {
-    /// Where images are fetched instead, by registry host (`docker.io`, `registry.example:5000`);
-    /// `*` stands for any other registry.
+    /// Registry mirrors, by registry host (`docker.io`, `registry.example:5000`). `*` matches any other registry.
     #[serde(default)]
     pub(crate) registry_mirrors: BTreeMap<String, MirrorSection>,
-    /// How registries and mirrors are known, by host as above. Names and passwords are `registries` of the `ClusterSecrets`.
+    /// TLS settings for registries and mirrors, by host. Credentials are `registries` in the `ClusterSecrets`.
     #[serde(default)]
     pub(crate) registries: BTreeMap<String, RegistrySection>,
-    /// The image that every pod's sandbox runs. Without it, or when empty: the one inside the OS
-    /// image, which needs no registry.
+    /// The pod sandbox (pause) image. Defaults to the image that is embedded in the OS, which needs no registry.
     #[serde(default)]
     pub(crate) sandbox_image: String,
     /// Confines every unprivileged container with containerd's default AppArmor profile, and lets pods set `appArmorProfile`. A change
     /// applies to containers that start afterwards.
     #[serde(default)]
     pub(crate) app_armor: bool,
-    /// Fields of containerd's `config.toml` (version 4), merged over the rendered ones; lists are replaced whole. Those the agent
-    /// itself depends on are refused. A further runtime is `plugins."io.containerd.cri.v1.runtime".containerd.runtimes.NAME`, for a
-    /// `RuntimeClass` with the handler `NAME`.
+    /// Fields that are merged into containerd's `config.toml` (version 4). Lists are replaced as a whole. Fields that the agent depends on
+    /// are refused. To add a runtime, set `plugins."io.containerd.cri.v1.runtime".containerd.runtimes.NAME`, and create a `RuntimeClass`
+    /// with the handler `NAME`.
     #[serde(default)]
     pub(crate) extra_config: serde_json::Map<String, serde_json::Value>,
 }
 
-/// How a registry is known.
+/// TLS settings for one registry.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "Registry")]
 pub(crate) struct RegistrySection {
-    /// The certificate of its authority, PEM, where it is not one that is known everywhere.
+    /// The registry's CA certificate in PEM, if it is not a public CA.
     pub(crate) ca: Option<String>,
-    /// Takes any certificate: whoever is on the way can then say what the machine runs.
+    /// Skips certificate verification. Anyone who can intercept the connection can then choose the images that the machine runs.
     pub(crate) insecure_skip_verify: bool,
 }
 
-/// Where images of one registry are fetched instead.
+/// The mirrors of one registry.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Mirror")]

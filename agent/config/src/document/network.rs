@@ -1,31 +1,31 @@
-//! How a machine reaches others.
+//! Network interfaces, routes and the firewall.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::types::{BondMode, HashPolicy, LacpRate, Transport};
 
-/// How the machine reaches others.
+/// Network settings.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Network")]
 pub(crate) struct NetworkSection {
-    /// The interfaces to configure. Without any: DHCP on every Ethernet interface.
+    /// The interfaces to configure. Defaults to the network of a NoCloud seed, or else to DHCP on every Ethernet interface.
     #[serde(default)]
     pub(crate) interfaces: Vec<InterfaceSection>,
-    /// Addresses of DNS servers. Without any: those that DHCP names.
+    /// DNS server addresses. Defaults to the servers from DHCP.
     #[serde(default)]
     pub(crate) nameservers: Vec<String>,
-    /// Domains that short names are looked up in, for example `example.com`. DHCP's are never taken over.
+    /// DNS search domains, for example `example.com`. Search domains from DHCP are never used.
     #[serde(default)]
     pub(crate) search_domains: Vec<String>,
-    /// Further lines of `/etc/hosts`.
+    /// Extra entries for `/etc/hosts`.
     #[serde(default)]
     pub(crate) hosts: Vec<HostSection>,
-    /// Names or addresses of NTP servers. Without any: those that DHCP names, and else none.
+    /// NTP server names or addresses. Defaults to the servers from DHCP. There is no built-in fallback.
     #[serde(default)]
     pub(crate) time_servers: Vec<String>,
-    /// Which sources may reach which ports of this machine.
+    /// The host firewall.
     #[serde(default)]
     pub(crate) firewall: FirewallSection,
 }
@@ -37,35 +37,34 @@ pub(crate) struct NetworkSection {
 pub(crate) struct HostSection {
     /// The address.
     pub(crate) ip: String,
-    /// Its names.
+    /// The host names for this address.
     pub(crate) names: Vec<String>,
 }
 
-/// One network interface, chosen by exactly one of `name`, `hardwareAddress` and `driver`, with
-/// `dhcp`, `addresses` or both. With `bond`, `vlan`, `bridge` or `vrf` the machine makes it, and `name`
-/// is its name.
+/// One network interface. Select it with exactly one of `name`, `hardwareAddress` and `driver`, and set `dhcp`, `addresses` or both. With
+/// `bond`, `vlan`, `bridge` or `vrf`, the machine creates the interface with the name in `name`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Interface")]
 pub(crate) struct InterfaceSection {
     /// The kernel's name of the interface, for example `eth0`; `*` and `?` match several.
     pub(crate) name: Option<String>,
-    /// The hardware address, for example `52:54:00:12:34:56`.
+    /// The MAC address, for example `52:54:00:12:34:56`.
     pub(crate) hardware_address: Option<String>,
     /// The kernel driver, for example `virtio_net`.
     pub(crate) driver: Option<String>,
-    /// Makes it of several cards.
+    /// Bonds several NICs into this interface.
     pub(crate) bond: Option<BondSection>,
-    /// Makes it a VLAN of another interface.
+    /// Creates this interface as a VLAN on another interface.
     pub(crate) vlan: Option<VlanSection>,
-    /// Makes it a bridge of other interfaces.
+    /// Creates this interface as a bridge between other interfaces.
     pub(crate) bridge: Option<BridgeSection>,
-    /// Makes it a routing domain of its own (VRF) for other interfaces.
+    /// Creates this interface as a VRF for other interfaces.
     pub(crate) vrf: Option<VrfSection>,
     /// Whether addresses come from DHCP (IPv4 and IPv6).
     #[serde(default)]
     pub(crate) dhcp: bool,
-    /// How DHCP is asked.
+    /// DHCP client options.
     #[serde(default)]
     pub(crate) dhcp_options: DhcpOptionsSection,
     /// Static addresses with prefix length, for example `10.0.2.15/24`.
@@ -74,11 +73,10 @@ pub(crate) struct InterfaceSection {
     /// Static routes.
     #[serde(default)]
     pub(crate) routes: Vec<RouteSection>,
-    /// Which routing table is asked for which packets.
+    /// Policy routing rules.
     #[serde(default)]
     pub(crate) routing_rules: Vec<RoutingRuleSection>,
-    /// The MTU in bytes, 576 to 65535, and at least 1280 where IPv6 is used. Without it: the
-    /// driver's.
+    /// The MTU in bytes: 576 to 65535, and at least 1280 with IPv6. Defaults to the driver's MTU.
     pub(crate) mtu: Option<u32>,
 }
 
@@ -89,44 +87,43 @@ pub(crate) struct InterfaceSection {
 pub(crate) struct RouteSection {
     /// The destination in CIDR form. `default`, `0.0.0.0/0` or `::/0` is the default route.
     pub(crate) to: String,
-    /// The gateway's address, reachable through one of `addresses` unless DHCP gives them. Without
-    /// it the destination is on the link itself.
+    /// The gateway's address. It must be in the subnet of one of `addresses`, unless the interface uses DHCP. Without a gateway, the
+    /// destination is directly on the link.
     pub(crate) via: Option<String>,
-    /// The metric; the lowest wins. Without it: the system's.
+    /// The route's metric. The lowest metric wins. Defaults to the system's metric.
     pub(crate) metric: Option<u32>,
-    /// Whether the gateway is on the link although no address here is in its network, as with rented
-    /// machines that have a single address.
+    /// Whether the gateway is directly on the link although it is outside the interface's subnets. This is common on rented servers with a
+    /// single address.
     #[serde(default)]
     pub(crate) on_link: bool,
-    /// The routing table, for `routingRules`. Without it: the main one, or that of the VRF.
+    /// The routing table, for use with `routingRules`. Defaults to the main table, or to the VRF's table.
     pub(crate) table: Option<u32>,
 }
 
-/// A rule of policy routing: packets that fit ask this table first.
+/// A policy routing rule. Matching packets are looked up in its table first.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "RoutingRule")]
 pub(crate) struct RoutingRuleSection {
-    /// Where packets are from, in CIDR form.
+    /// The source range in CIDR form.
     pub(crate) from: Option<String>,
-    /// Where they go, in CIDR form.
+    /// The destination range in CIDR form.
     pub(crate) to: Option<String>,
-    /// The routing table that is asked.
+    /// The routing table to use.
     pub(crate) table: u32,
-    /// The rule's place; the lowest is asked first. Without it: before the main table.
+    /// The rule's priority. The lowest value is evaluated first. By default the rule comes before the main table.
     pub(crate) priority: Option<u32>,
 }
 
-/// Which sources may reach which ports of this machine. Always admitted are the machine API, what the machine's role
-/// needs, what its pods send, and answers; nothing here takes any of it away.
+/// The host firewall. It always accepts the machine API, the ports that the machine's role needs, traffic from pods, and replies. These
+/// settings cannot block any of those.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "Firewall")]
 pub(crate) struct FirewallSection {
-    /// Whether the machine refuses what is not admitted. With `false` everybody reaches whatever
-    /// listens.
+    /// Whether to drop incoming traffic that is not allowed. With `false`, every listening port is reachable.
     pub(crate) enabled: bool,
-    /// What is admitted beyond that, for example to pods that use the machine's own network.
+    /// Extra ports to open, for example for pods on the host network.
     pub(crate) ingress: Vec<IngressSection>,
 }
 
@@ -139,31 +136,31 @@ impl Default for FirewallSection {
     }
 }
 
-/// Ports that are admitted. No two entries may admit the same.
+/// Ports to open. Entries must not overlap.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Ingress")]
 pub(crate) struct IngressSection {
-    /// What it is for: a lower-case RFC 1123 label that no other entry has.
+    /// A unique name for the entry: a lower-case RFC 1123 label.
     pub(crate) name: String,
     /// The transport protocol.
     #[serde(default)]
     pub(crate) protocol: Transport,
     /// Ports and ranges of ports of this machine, for example `9100` and `5000-5010`.
     pub(crate) ports: Vec<String>,
-    /// Where from, in CIDR form. Without any: from everywhere.
+    /// The allowed source ranges in CIDR form. Defaults to all sources.
     #[serde(default)]
     pub(crate) subnets: Vec<String>,
 }
 
-/// How DHCP is asked.
+/// DHCP client options.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "DhcpOptions")]
 pub(crate) struct DhcpOptionsSection {
-    /// Whether it is asked for IPv6 too, and router advertisements count.
+    /// Whether to also use DHCPv6 and accept router advertisements.
     pub(crate) ipv6: bool,
-    /// The metric of its routes; the lowest wins. Without it: the system's, 1024.
+    /// The metric of the routes from DHCP. The lowest metric wins. Defaults to 1024.
     pub(crate) route_metric: Option<u32>,
 }
 
@@ -176,18 +173,18 @@ impl Default for DhcpOptionsSection {
     }
 }
 
-/// Several cards as one.
+/// A bond of several NICs.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Bond")]
 pub(crate) struct BondSection {
-    /// How they share the work. `802.3ad` is LACP, which the switch has to know.
+    /// The bonding mode. `802.3ad` is LACP, which must also be configured on the switch.
     pub(crate) mode: BondMode,
-    /// The cards. They have no entry of their own.
+    /// The NICs in the bond. Do not also list them as interfaces of their own.
     pub(crate) interfaces: Vec<MemberSection>,
-    /// What decides which card a packet takes. Without it: the kernel's, `layer2`.
+    /// The hash that selects a packet's NIC. Defaults to `layer2`.
     pub(crate) transmit_hash_policy: Option<HashPolicy>,
-    /// How often LACP's partner is asked to speak. Without it: the kernel's, `slow`.
+    /// How often the link partner should send LACP packets. Defaults to `slow`.
     pub(crate) lacp_rate: Option<LacpRate>,
 }
 
@@ -196,9 +193,9 @@ pub(crate) struct BondSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Vlan")]
 pub(crate) struct VlanSection {
-    /// Its number, 1 to 4094.
+    /// The VLAN ID, 1 to 4094.
     pub(crate) id: u16,
-    /// The interface that carries it: the `name` or `hardwareAddress` of another entry.
+    /// The parent interface: the `name` or `hardwareAddress` of another entry.
     pub(crate) link: String,
 }
 
@@ -207,31 +204,31 @@ pub(crate) struct VlanSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Bridge")]
 pub(crate) struct BridgeSection {
-    /// What it connects: cards, or other entries by their `name`.
+    /// The bridge's ports: NICs, or other entries by their `name`.
     #[serde(default)]
     pub(crate) interfaces: Vec<MemberSection>,
 }
 
-/// A routing domain of its own.
+/// A VRF, which is a separate routing domain.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Vrf")]
 pub(crate) struct VrfSection {
-    /// Its routing table.
+    /// The VRF's routing table.
     pub(crate) table: u32,
-    /// What belongs to it: other entries, chosen as these are. They keep their addresses.
+    /// The interfaces in the VRF. Select each in the same way as its own entry does. They keep their addresses.
     pub(crate) interfaces: Vec<MemberSection>,
 }
 
-/// A card, chosen by exactly one of these. A text in its place is the `name`.
+/// A NIC, selected by exactly one of these fields. A plain string sets `name`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Member", extend("x-text" = "name"))]
 pub(crate) struct MemberSection {
-    /// The kernel's name; `*` and `?` match several.
+    /// The interface name, with the wildcards `*` and `?`.
     pub(crate) name: Option<String>,
-    /// The hardware address.
+    /// The MAC address.
     pub(crate) hardware_address: Option<String>,
-    /// The kernel driver: all of its cards.
+    /// The kernel driver. Selects all NICs that use it.
     pub(crate) driver: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The secrets, a document of their own.
+//! The `ClusterSecrets` document.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,11 @@ use serde::Deserialize;
 
 use super::{API_VERSION, CLUSTER_SECRETS};
 
-/// The cluster's secrets. Keep it apart from the `MachineConfig`; no answer of the API shows it.
+/// The cluster's secrets. Store this document apart from the `MachineConfig`. The API never returns it.
 ///
-/// A control plane machine needs every key, to sign certificates. A worker must hold none: its
-/// document has only the certificates of `machineCA` and `kubernetesCA`, its own `machineIdentity`
-/// and the bootstrap token. A machine of role `etcd` has `machineCA` and `etcdCA` with their keys, and
-/// nothing else.
+/// A control plane needs every key, to sign certificates. A worker must have no CA key: its document has only the certificates of
+/// `machineCA` and `kubernetesCA`, its own `machineIdentity` and the bootstrap token. A machine of role `etcd` has only `machineCA` and
+/// `etcdCA`, with their keys.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "ClusterSecrets")]
@@ -26,45 +25,45 @@ pub(crate) struct SecretsDocument {
     #[schemars(extend("const" = CLUSTER_SECRETS))]
     #[allow(dead_code, reason = "judged before the shape is")]
     pub(crate) kind: String,
-    /// The authority of the machine API: its servers and its clients.
+    /// The CA of the machine API's servers and clients.
     #[serde(rename = "machineCA")]
     pub(crate) machine_ca: CaSection,
-    /// The authority of the Kubernetes API. Missing on a machine of role `etcd` alone.
+    /// The Kubernetes CA. Required except on a machine of role `etcd`.
     #[serde(rename = "kubernetesCA")]
     pub(crate) kubernetes_ca: Option<CaSection>,
-    /// The authority of etcd's servers, peers and clients. Not wanted with `cluster.etcd.external`.
+    /// The CA of etcd's servers, peers and clients. Not used with `cluster.etcd.external`.
     #[serde(rename = "etcdCA")]
     pub(crate) etcd_ca: Option<CaSection>,
-    /// What API servers need to be clients of an etcd outside the cluster. Required on a control plane
-    /// machine with `cluster.etcd.external`, refused on any other.
+    /// The API servers' credentials for an external etcd. Required on a control plane with `cluster.etcd.external`, and refused on any
+    /// other machine.
     pub(crate) external_etcd: Option<EtcdClientSection>,
-    /// The authority of the API server's aggregation clients.
+    /// The front proxy CA, for the API aggregation layer.
     #[serde(rename = "frontProxyCA")]
     pub(crate) front_proxy_ca: Option<CaSection>,
     /// The key pair that signs service account tokens.
     pub(crate) service_account: Option<ServiceAccountSection>,
-    /// What a worker is known by until a control plane machine has signed a key of its own. For one
-    /// machine alone; refused on any that holds the key of `machineCA`, which makes its own.
+    /// A worker's initial certificate, which it uses until a control plane has signed a key that the worker generated. Each worker has its
+    /// own. Refused on a machine that has the key of `machineCA`.
     pub(crate) machine_identity: Option<IdentitySection>,
-    /// The token a new node first speaks to the cluster with, `abcdef.0123456789abcdef`.
+    /// The bootstrap token with which a new node authenticates, such as `abcdef.0123456789abcdef`.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) bootstrap_token: Option<Secret>,
     /// The key that encrypts Kubernetes Secrets inside etcd: 32 bytes in base64.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) encryption_key: Option<Secret>,
-    /// The key that comes after `encryptionKey`: API servers read with it, and write nothing yet. `machinectl rotate
-    /// encryption-key` takes a cluster from one to the next.
+    /// The key that will replace `encryptionKey`. API servers decrypt with it, but do not encrypt with it yet. `machinectl rotate
+    /// encryption-key` manages this field.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) next_encryption_key: Option<Secret>,
-    /// The key that came before `encryptionKey`, for Secrets that were written with it and not again since.
+    /// The key that `encryptionKey` replaced, for Secrets that have not been rewritten since.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) previous_encryption_key: Option<Secret>,
-    /// Credentials for registries, by host (`registry.example:5000`). Pods that bring `imagePullSecrets` are others.
+    /// Registry credentials, by host (`registry.example:5000`). Pods with `imagePullSecrets` use their own credentials.
     #[serde(default)]
     pub(crate) registries: BTreeMap<String, RegistryClientSection>,
     /// Credentials for the proxy in `machine.proxy`.
     pub(crate) proxy: Option<UserSection>,
-    /// Credentials for the bucket in `cluster.etcd.backup.s3`. For those with a member of etcd alone.
+    /// Credentials for the bucket in `cluster.etcd.backup.s3`. Only for machines that run etcd.
     pub(crate) backup_store: Option<StoreClientSection>,
 }
 
@@ -73,19 +72,19 @@ pub(crate) struct SecretsDocument {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "StoreClient")]
 pub(crate) struct StoreClientSection {
-    /// The id of the access key.
+    /// The access key ID.
     pub(crate) access_key: String,
-    /// The secret that belongs to it.
+    /// The secret access key.
     #[schemars(with = "String", extend("writeOnly" = true))]
     pub(crate) secret_key: Secret,
 }
 
-/// A name and its password.
+/// A user name and a password.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "User")]
 pub(crate) struct UserSection {
-    /// The name.
+    /// The user name.
     pub(crate) username: String,
     /// The password.
     #[schemars(with = "String", extend("writeOnly" = true))]
@@ -97,7 +96,7 @@ pub(crate) struct UserSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 #[schemars(rename = "RegistryClient")]
 pub(crate) struct RegistryClientSection {
-    /// The name.
+    /// The user name.
     pub(crate) username: Option<String>,
     /// The password or the token.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
@@ -109,8 +108,8 @@ pub(crate) struct RegistryClientSection {
     pub(crate) key: Option<Secret>,
 }
 
-/// What one worker is known by at first: a certificate in its name, for its own machine API and to
-/// ask a control plane machine for another.
+/// A worker's initial certificate. The worker serves its machine API with it, and uses it to request a new certificate from a control
+/// plane.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "MachineIdentity")]
@@ -122,12 +121,12 @@ pub(crate) struct IdentitySection {
     pub(crate) key: Secret,
 }
 
-/// What API servers need to be clients of an etcd outside the cluster. Its operator gives it.
+/// The API servers' credentials for an external etcd. Get them from the operator of that etcd.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "ExternalEtcdClient")]
 pub(crate) struct EtcdClientSection {
-    /// The certificate of the authority that vouches for that etcd's servers, PEM.
+    /// The CA certificate of the external etcd's servers, in PEM.
     pub(crate) ca: String,
     /// The client certificate, PEM.
     pub(crate) certificate: String,

@@ -1,19 +1,18 @@
-//! Where a machine's logs go.
+//! Log forwarding.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// Sends all that the machine's own programs log, the audit log included, to a collector. What is logged while
-/// that is away is sent later, as far back as the machine keeps it. Pods' logs are for a program in the cluster. A text in its
-/// place is the `server`.
+/// Forwards the logs of the machine's own services, including the audit log, to a syslog server. Lines that are logged while the server is
+/// down are sent later, if the machine still has them. Pod logs are not forwarded: use a log agent in the cluster. A plain string sets
+/// `server`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Syslog", extend("x-text" = "server"))]
 pub(crate) struct SyslogSection {
-    /// The collector, which takes syslog's format of RFC 5424: `tls://HOST:PORT`, or `tcp://` or `udp://`, by which anybody on the way reads
-    /// them. Without a port it is 6514 for `tls`, and 514.
+    /// The server, which must accept RFC 5424 messages: `tls://HOST:PORT`, `tcp://HOST:PORT` or `udp://HOST:PORT`. `tcp` and `udp` are not
+    /// encrypted. The port defaults to 6514 for `tls`, and otherwise to 514.
     pub(crate) server: String,
-    /// For `tls`: the certificate of the authority that has signed the server's, PEM. The name in that is not compared, so it should
-    /// be an authority of your own.
+    /// For `tls`, the server's CA certificate in PEM. The server's name is not verified, so use a private CA.
     pub(crate) ca: Option<String>,
 }

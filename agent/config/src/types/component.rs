@@ -59,11 +59,11 @@ pub struct HostVolume {
 /// What must be at a host path before the pod starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum PathType {
-    /// A directory, made when it is missing.
+    /// A directory, which is created if it is missing.
     DirectoryOrCreate,
     /// A directory.
     Directory,
-    /// A file, made empty when it is missing.
+    /// A file, which is created empty if it is missing.
     FileOrCreate,
     /// A file.
     File,

@@ -10,7 +10,7 @@ pub enum EtcdRunAs {
     /// A static pod, which kubelet starts.
     #[default]
     Pod,
-    /// A unit of systemd, `etcd.service`, with the image's own etcd.
+    /// The systemd unit `etcd.service`, with the etcd binary of the OS image.
     Unit,
 }
 

@@ -42,10 +42,10 @@ pub struct Ingress {
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Transport {
-    /// Connections.
+    /// TCP.
     #[default]
     Tcp,
-    /// Datagrams.
+    /// UDP.
     Udp,
 }
 

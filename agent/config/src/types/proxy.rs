@@ -18,12 +18,12 @@ pub struct Proxy {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyMode {
-    /// Rules of iptables; in every version.
+    /// iptables rules. Available in every version.
     #[default]
     Iptables,
-    /// The kernel's load balancer. Deprecated from v1.35 on.
+    /// IPVS, the kernel's load balancer. Deprecated since v1.35.
     Ipvs,
-    /// Rules of nftables, quicker with many services; from v1.31 on.
+    /// nftables rules, which are faster with many services. Requires v1.31 or later.
     Nftables,
 }
 

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Runs the control plane beside the kubelet, and etcd unless that is elsewhere; holds the CA keys.
+    /// Runs the control plane and kubelet, and etcd unless the cluster has it elsewhere. Has the CA keys.
     ControlPlane,
     /// Runs workloads only, and holds no CA key.
     Worker,
-    /// Runs a member of etcd and nothing of Kubernetes; holds the CA keys of etcd and of the machine API.
+    /// Runs only etcd. Has the keys of the etcd CA and of the machine API's CA.
     Etcd,
 }
 
