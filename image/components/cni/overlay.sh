@@ -4,6 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 work=$1
+# shellcheck disable=SC2016 # a Go template
 sources=$(go list -f '{{$dir := .Dir}}{{range .GoFiles}}{{$dir}}/{{.}}{{"\n"}}{{end}}' tool)
 for source in $sources; do
     name=$(basename "$(dirname "$source")")
