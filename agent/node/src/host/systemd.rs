@@ -167,6 +167,17 @@ impl Systemd {
         self.job("start", unit).await
     }
 
+    /// Reboots the machine without logind.
+    pub async fn reboot(&self) -> Result<(), NodeError> {
+        self.start_irreversibly("reboot.target").await
+    }
+
+    /// In the usual mode, a later start of any service would cancel a shutdown halfway, and leave the machine without its API.
+    async fn start_irreversibly(&self, unit: &str) -> Result<(), NodeError> {
+        self.job_in_mode("start", unit, "replace-irreversibly")
+            .await
+    }
+
     /// Has a unit started, and does not wait for the job's end: for one that takes its time.
     pub async fn begin(&self, unit: &str) -> Result<(), NodeError> {
         let asked = async {
@@ -229,13 +240,22 @@ impl Systemd {
     }
 
     async fn job(&self, operation: &'static str, unit: &str) -> Result<(), NodeError> {
+        self.job_in_mode(operation, unit, "replace").await
+    }
+
+    async fn job_in_mode(
+        &self,
+        operation: &'static str,
+        unit: &str,
+        mode: &str,
+    ) -> Result<(), NodeError> {
         let fail = |why: String| error(operation, unit, why);
         let queued = async {
             let manager = self.manager().await?;
             // Listened for before the job exists: a quick one may be gone before
             // the call returns.
             let finished = manager.receive_job_removed().await?;
-            let (name, mode) = (unit.to_owned(), "replace".to_owned());
+            let (name, mode) = (unit.to_owned(), mode.to_owned());
             let job = match operation {
                 "restart" => manager.restart_unit(name, mode).await?,
                 "stop" => manager.stop_unit(name, mode).await?,

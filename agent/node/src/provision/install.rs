@@ -207,7 +207,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 async fn restart(heard: &Tell) {
-    if let Err(error) = Systemd::default().start("reboot.target").await {
+    if let Err(error) = Systemd::default().reboot().await {
         boot::console(&format!("machined: turn this machine off and on: {error}"));
         heard("restart", error.to_string());
     }

@@ -341,10 +341,7 @@ pub async fn run() -> anyhow::Result<()> {
     );
     tracing::error!("{told}");
     boot::console(&format!("machined: {told}"));
-    Systemd::default()
-        .start("reboot.target")
-        .await
-        .context("restart")
+    Systemd::default().reboot().await.context("restart")
 }
 
 /// What runs is kept: the machine is as any other, and what this version brings to the cluster comes now.

@@ -75,6 +75,30 @@ mod queue {
             systemd.stop("stuck.service").await.unwrap();
             assert!(systemd.has_ended("stuck.service").await);
         }
+
+        #[tokio::test]
+        async fn starting_a_service_does_not_cancel_a_shutdown() {
+            let bench = Bench::real().await;
+            bench.write(&[
+                ("stuck.service", Behaviour::NeverStarts),
+                ("kubelet.service", Behaviour::Works),
+            ]);
+            bench.put(
+                "down.target",
+                "[Unit]\nConflicts=kubelet.service\nRequires=stuck.service\nAfter=stuck.service\n",
+            );
+            let systemd = &bench.systemd;
+            let restart_kubelet = async {
+                while systemd.has_ended("down.target").await {
+                    tokio::task::yield_now().await;
+                }
+                systemd.start("kubelet.service").await
+            };
+            tokio::select! {
+                ended = systemd.start_irreversibly("down.target") => panic!("the shutdown ended: {ended:?}"),
+                started = restart_kubelet => assert!(started.unwrap_err().to_string().contains("destructive")),
+            }
+        }
     }
 }
 

@@ -260,7 +260,8 @@ impl ManagerDouble {
         run: fn(&mut Script, &str, (u32, OwnedObjectPath)) -> Vec<EndedJob>,
         connection: &Connection,
     ) -> Result<OwnedObjectPath, ManagerError> {
-        assert_eq!(mode, "replace");
+        assert_eq!(mode == "replace-irreversibly", name == "reboot.target");
+        assert!(mode.starts_with("replace"));
         let (job, ended, early) = {
             let mut script = self.0.lock().unwrap();
             if script.load(name).is_none() {
