@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test says what fails by failing")]
 
 /// What `systemd-analyze security` says at most, of 10. A unit that is new, or opens up, fails here until somebody says why it has to.
-const BOUNDS: [(&str, f32); 29] = [
+const BOUNDS: [(&str, f32); 30] = [
     // They start containers, or fill what those use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
@@ -11,6 +11,7 @@ const BOUNDS: [(&str, f32); 29] = [
     ("systemd-repart.service", 9.4),
     ("iscsid.service", 8.4),
     // They have disks, devices and mounts in their hands.
+    ("machined-cpu-drivers.service", 8.4),
     ("machined-devices.service", 8.4),
     ("machined-kernel-arguments.service", 8.7),
     ("machined-places.service", 9.5),
