@@ -22,8 +22,8 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     let text = text
         .replace("\"10.0.2.15:6443\"", "\"10.0.2.50:6443\"")
         .replacen(
-            "machine:\n",
-            "machine:\n  containerd: {appArmor: true}\n",
+            "cluster:\n",
+            "  containerd: {appArmor: true}\ncluster:\n",
             1,
         )
         .replacen("cluster:\n", held, 1);
