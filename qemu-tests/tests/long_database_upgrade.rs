@@ -41,7 +41,11 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}
 fn the_database_stops_cleanly_and_a_crashing_kubelet_is_rolled_back() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("database-upgrade")?);
     let home = shop.path();
-    let (machine, node, _) = upgradable(&image, &shop, Server::default())?;
+    let server = Server {
+        own_time: true,
+        ..Server::default()
+    };
+    let (machine, node, _) = upgradable(&image, &shop, server)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
