@@ -1,9 +1,9 @@
-//! The machine API as protobuf says it, and the code made from that.
+//! The machine API's protobuf definitions, and the gRPC code generated from them.
 //!
-//! `proto/machine/v1` is the source; `src/gen` is made by the test in
-//! `tests/generated.rs` and committed, so that no build needs a protobuf compiler.
+//! `proto/machine/v1` is the source. The test in `tests/generated.rs` generates `src/gen`, which is
+//! committed so that builds do not need a protobuf compiler.
 
-/// Version 1 of the API.
+/// The generated messages, clients and servers of the `machine.v1` gRPC API.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, unreachable_pub)]
 pub mod v1 {
     include!("gen/machine.v1.rs");
@@ -12,11 +12,12 @@ pub mod v1 {
 /// The file descriptor set, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("gen/descriptors.bin");
 
-/// The largest message either side takes, in bytes: a document of 1 MiB and its envelope.
+/// The maximum size in bytes of a gRPC message, on client and server: a 1 MiB config plus overhead.
 pub const MESSAGE_LIMIT: usize = 1_100_000;
 
-/// The largest document stream a machine takes, in bytes.
+/// The maximum size in bytes of a config, as a stream of YAML documents, that a machine accepts.
 pub const DOCUMENT_LIMIT: usize = 1 << 20;
 
-/// The machine API's port, as registered by nobody; the one users open.
+/// The TCP port of the machine API, which users must open in their firewalls. It is not a
+/// registered port.
 pub const PORT: u16 = 50_000;

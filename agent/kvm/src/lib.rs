@@ -1,8 +1,11 @@
-//! Some hosts have a `/dev/kvm` that runs no machine, which only trying shows, and that takes twenty seconds. Whoever has
-//! tried says so here, and nobody tries again while the host runs: `machinectl cluster create` and the tests on booted
-//! machines share the answer.
+//! Caches the finding that this host's `/dev/kvm` cannot run virtual machines.
 //!
-//! Only the bad answer is kept. A machine that runs says so within two seconds, and how fast.
+//! Only a test boot reveals a broken `/dev/kvm`, and that takes twenty seconds. [`KvmProbeCache`]
+//! stores the result until the host reboots, and shares it between `machinectl cluster create` and
+//! the QEMU tests.
+//!
+//! Only failures are cached. A successful test boot takes under two seconds, and also measures the
+//! host's speed.
 
 use std::fs::Metadata;
 use std::io::Write;
@@ -11,32 +14,35 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A kernel without a disk gives up within a second or two where hardware runs it.
+/// How long to wait for a test boot under KVM. With working KVM, a kernel without a disk exits
+/// within a second or two.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 const DEVICE: &str = "/dev/kvm";
 
-/// The longest file that is read: it has a few short lines.
+/// A cache file larger than this is ignored. A valid file has a few short lines.
 const LONGEST: u64 = 4096;
 
-/// Those of this process.
+/// Counts this process's cache writes, to give each a unique temporary file name.
 static WRITERS: AtomicU32 = AtomicU32::new(0);
 
-/// What was tried, and where the answer is.
+/// The cache file which records that KVM does not work on this host with a given QEMU binary.
 #[derive(Debug)]
 pub struct Host {
     path: PathBuf,
-    /// What has to be as it was: this boot, its device, the program and who runs it.
+    /// The expected content of the cache file. It identifies the boot, the device, the QEMU binary
+    /// and the user, so a change to any of them invalidates the cache.
     tried: String,
 }
 
 impl Host {
-    /// This host for one of its programs, by its name or path. `None` where nothing can be remembered.
+    /// Returns the cache for the QEMU binary `program`, given by name or path. Returns `None` if
+    /// the result cannot be cached on this host.
     #[must_use]
     pub fn of(program: &str) -> Option<Self> {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let program = found(program)?;
-        // Who may use it says its change time, too.
+        // The device's ctime also changes when its permissions do.
         let device = Path::new(DEVICE).metadata().ok()?;
         Some(Self::at(&cache()?, boot.trim(), &device, &program))
     }
@@ -60,7 +66,7 @@ impl Host {
         }
     }
 
-    /// Whether somebody has tried already, and no machine ran.
+    /// Whether an earlier test boot has shown that KVM cannot run virtual machines here.
     #[must_use]
     pub fn runs_none(&self) -> bool {
         let own = Path::new("/proc/self").metadata().map(|own| own.uid()).ok();
@@ -70,8 +76,10 @@ impl Host {
         ours && std::fs::read(&self.path).is_ok_and(|text| text == self.tried.as_bytes())
     }
 
-    /// Keeps that no machine ran, where the same kernel started by emulation, and in what time: hardware is at least five
-    /// times as fast, so it was not the host's other work that kept it. What cannot be written is tried again.
+    /// Records that the KVM test boot failed. `emulated` is how long the same kernel took to boot
+    /// under emulation. KVM is at least five times faster, so a fast emulated boot rules out host
+    /// load as the cause; otherwise nothing is recorded. If the write fails, the next run tests
+    /// again.
     pub fn remember(&self, emulated: Duration) {
         if emulated < PATIENCE * 5 {
             let _ = self.write();
@@ -81,7 +89,8 @@ impl Host {
     fn write(&self) -> std::io::Result<()> {
         let folder = self.path.parent().unwrap_or(Path::new("."));
         std::fs::create_dir_all(folder)?;
-        // Nobody reads half of it, and who writes at the same time writes the same.
+        // Write atomically, so that readers never see a partial file. Concurrent writers write the
+        // same content.
         let writer = WRITERS.fetch_add(1, Ordering::Relaxed);
         let mut new = self.path.clone().into_os_string();
         new.push(format!(".{}.{writer}", std::process::id()));
@@ -91,7 +100,7 @@ impl Host {
     }
 }
 
-/// Where the image's scripts keep what can be made anew, too.
+/// Returns the user's machined cache directory, which the image build scripts also use.
 fn cache() -> Option<PathBuf> {
     let folder = |name: &str| {
         std::env::var_os(name)
@@ -102,11 +111,11 @@ fn cache() -> Option<PathBuf> {
     Some(cache.join("machined"))
 }
 
-/// The file that a name means here.
+/// Resolves a program name through `PATH` to a canonical file path.
 fn found(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path);
-    // One with a folder in it stays as it is.
+    // `join` leaves an absolute path unchanged.
     let mut files = folders.map(|folder| folder.join(program));
     files.find(|file| file.is_file())?.canonicalize().ok()
 }

@@ -1,4 +1,5 @@
-//! The command line. Help texts are the manual: man pages are made from them.
+//! Defines the command line. The doc comments are the help text, and the man pages are generated
+//! from them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -55,15 +56,15 @@ pub use upgrade::{RollbackArgs, UpgradeArgs};
     arg_required_else_help = true
 )]
 pub struct Cli {
-    /// Options of every command.
+    /// Options that apply to every command.
     #[command(flatten)]
     pub common: Common,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Options of every command.
+/// Options that apply to every command.
 #[derive(Debug, Args)]
 pub struct Common {
     /// Use this context instead of the current one.
@@ -96,7 +97,7 @@ pub enum Format {
     Yaml,
 }
 
-/// The option of commands that print results.
+/// The `--output` option of commands that print results.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Output {
     /// Output format.
@@ -109,7 +110,7 @@ pub struct Output {
     pub format: Format,
 }
 
-/// The options of commands that may wait.
+/// The `--wait` and `--timeout` options of commands that can wait for their result.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Wait {
     /// Wait until the change has taken effect, and print progress to stderr.
@@ -135,13 +136,13 @@ pub struct Documents {
 }
 
 impl Documents {
-    /// All files that are named.
+    /// Returns the config files from both the positional arguments and `--file`.
     pub fn all(&self) -> Vec<PathBuf> {
         [self.files.as_slice(), &self.named].concat()
     }
 }
 
-/// What to do.
+/// The subcommands of `machinectl`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Generate secrets, machine configs and enrolment bundles.
@@ -155,7 +156,7 @@ pub enum Command {
     Rotate(RotateCommand),
     /// Validate config files, and report all errors.
     Validate {
-        /// The documents.
+        /// The config files to validate.
         #[command(flatten)]
         documents: Documents,
         /// Output format.
@@ -166,7 +167,7 @@ pub enum Command {
     Render(RenderArgs),
     /// List the container images that a config needs, for example to fill a mirror.
     Images {
-        /// The machines' configs.
+        /// The config files whose images are listed.
         #[command(flatten)]
         documents: Documents,
         /// Output format.
@@ -201,7 +202,7 @@ pub enum Command {
         /// Output format.
         #[command(flatten)]
         output: Output,
-        /// Keep showing changes until everything is in effect and the node is Ready.
+        /// Whether to keep showing changes until the machine has settled and its node is Ready.
         #[command(flatten)]
         wait: Wait,
     },
@@ -276,7 +277,7 @@ pub enum Command {
     Cluster(crate::cluster::args::ClusterCommand),
     /// Print a shell completion script.
     Completions {
-        /// The shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
     /// Write the man pages to a directory.
@@ -293,10 +294,10 @@ pub enum Command {
     },
 }
 
-/// `render`.
+/// Arguments of `machinectl render`.
 #[derive(Debug, Args)]
 pub struct RenderArgs {
-    /// The documents.
+    /// The config files to render.
     #[command(flatten)]
     pub documents: Documents,
     /// Write the files to this directory, with one subdirectory per machine, instead of printing them.
@@ -310,7 +311,7 @@ pub struct RenderArgs {
     pub node_ip: Option<std::net::IpAddr>,
 }
 
-/// `config …`.
+/// Subcommands of `machinectl config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
     /// Show a machine's config, with secrets redacted.
@@ -367,7 +368,7 @@ pub enum What {
     Observed,
 }
 
-/// `plan`.
+/// Arguments of `machinectl plan`.
 #[derive(Debug, Args)]
 pub struct PlanArgs {
     /// Part of the last reconcile pass to show.
@@ -378,11 +379,11 @@ pub struct PlanArgs {
     pub output: Output,
 }
 
-/// `services`.
+/// Arguments of `machinectl services`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct ServicesArgs {
-    /// What to do; without it, list.
+    /// The subcommand to run. Without one, the services are listed.
     #[command(subcommand)]
     pub command: Option<ServicesCommand>,
     /// Output format.
@@ -390,7 +391,7 @@ pub struct ServicesArgs {
     pub output: Output,
 }
 
-/// `services …`.
+/// Subcommands of `machinectl services`.
 #[derive(Debug, Subcommand)]
 pub enum ServicesCommand {
     /// Restart a service.
@@ -401,7 +402,7 @@ pub enum ServicesCommand {
     },
 }
 
-/// `kubeconfig`.
+/// Arguments of `machinectl kubeconfig`.
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
     /// Kubeconfig file to merge into. Use `-` for stdout. Defaults to $KUBECONFIG, or else ~/.kube/config.

@@ -1,6 +1,8 @@
-//! One connection to one machine. It is opened here and never reopened behind a
-//! caller's back: an enrolment proof belongs to its connection, and a failed
-//! handshake is told as what it is rather than as a transport error.
+//! A connection to one machine's API.
+//!
+//! The connection is never reopened automatically, because an enrolment proof is bound to its TLS
+//! session. Connecting explicitly also lets a failed handshake be reported as such, rather than as
+//! a generic transport error.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -28,31 +30,32 @@ use crate::target::Target;
 use crate::tls::{self, Names};
 use crate::tls_error::{Noted, Notes};
 
-/// The most that is read of metrics: etcd's have some hundred KiB.
+/// The maximum size of a metrics response. etcd's metrics are a few hundred KiB.
 const LARGEST_TEXT: usize = 8 << 20;
 
-/// How long things may take.
+/// The timeouts for connecting to a machine and for API calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// TCP and TLS together.
+    /// The timeout for the TCP connection and the TLS handshake together.
     pub connect: Duration,
-    /// One call, or the first answer of a stream.
+    /// The timeout for one API call, or for the first message of a stream.
     pub call: Duration,
 }
 
-/// A connection to one machine.
+/// An open TLS connection to one machine's API.
 #[derive(Debug)]
 pub struct Link {
     target: Target,
     channel: Channel,
-    /// What the machine's certificate says.
+    /// The parsed fields of the machine's server certificate.
     pub peer: Option<CertificateFacts>,
     exporter: [u8; 32],
     notes: Arc<Notes>,
     limits: Limits,
 }
 
-/// Connects with the context's identity; the machine CA must vouch for the machine.
+/// Connects with the context's client certificate, and verifies the machine's certificate against
+/// the machine CA.
 pub async fn connect(
     target: &Target,
     context: &Context,
@@ -63,7 +66,8 @@ pub async fn connect(
     open(target, tls::with_authority(context, names)?, limits).await
 }
 
-/// Connects to a machine that nobody vouches for yet; see `enrol`.
+/// Connects without verifying the machine's certificate, for enrolment by code. See the `enrol`
+/// module.
 pub async fn connect_unproven(target: &Target, limits: Limits) -> Result<Link, Failure> {
     open(target, tls::with_code()?, limits).await
 }
@@ -75,8 +79,11 @@ async fn open(target: &Target, config: ClientConfig, limits: Limits) -> Result<L
     }
 }
 
-/// A kernel asks three times a second apart who has an address, and tells all who wait by then that nobody has. Who
-/// came late hears of questions from before the machine was on, a monitor's maybe: only the second try is its own.
+/// Opens a TCP connection, and retries once if the host is unreachable.
+///
+/// The kernel sends three ARP requests a second apart, then fails every connection that is waiting
+/// for that address. A connection may have joined a lookup that another process started before the
+/// machine was up; only the retry gets a lookup of its own.
 async fn reach(target: &Target) -> io::Result<TcpStream> {
     let address = (target.host.as_str(), target.port);
     match TcpStream::connect(address).await {
@@ -91,11 +98,11 @@ async fn handshake(target: &Target, config: ClientConfig) -> Result<TlsStream<Tc
     let tcp = reach(target)
         .await
         .map_err(|error| explain::tcp(target, &error))?;
-    // A call is one small packet; waiting to fill it up only costs time.
+    // A call is one small packet, so Nagle's algorithm would only add latency.
     tcp.set_nodelay(true)
         .map_err(|error| explain::tcp(target, &error))?;
     let name = ServerName::try_from(target.server_name().to_owned())
-        .map_err(|_| Failure::usage(format!("{} is no server name", target.server_name())))?;
+        .map_err(|_| Failure::usage(format!("{} is not a valid TLS server name", target.server_name())))?;
     TlsConnector::from(Arc::new(config))
         .connect(name, tcp)
         .await
@@ -110,7 +117,7 @@ async fn wrap(
     let (_, session) = stream.get_ref();
     let exporter = session
         .export_keying_material([0_u8; 32], tls::EXPORTER_LABEL, None)
-        .map_err(|error| Failure::failed(format!("{target}: export TLS keys: {error}")))?;
+        .map_err(|error| Failure::failed(format!("{target}: cannot export keying material from the TLS session: {error}")))?;
     let peer = session
         .peer_certificates()
         .and_then(|chain| chain.first())
@@ -124,7 +131,8 @@ async fn wrap(
     let channel = Endpoint::from_static("http://machine")
         .user_agent(concat!("machinectl/", env!("CARGO_PKG_VERSION")))
         .map_err(|error| explain::transport(target, &error, &notes))?
-        // Without keepalive a call over a connection that a network ate waits for ever.
+        // Without keepalives, a call would wait forever on a connection that the network has
+        // silently dropped.
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(20))
         .keep_alive_while_idle(true)
@@ -142,22 +150,23 @@ async fn wrap(
 }
 
 impl Link {
-    /// The machine at the other end.
+    /// Returns the name and address of the connected machine.
     pub fn target(&self) -> &Target {
         &self.target
     }
 
-    /// The TLS exporter of this very connection.
+    /// Returns the keying material exported from this TLS session, which binds an enrolment proof
+    /// to the connection.
     pub fn exporter(&self) -> &[u8; 32] {
         &self.exporter
     }
 
-    /// Whether the certificate is of a machine that waits for its first config.
+    /// Whether the machine's certificate shows that it is waiting for its first config.
     pub fn awaits_enrolment(&self) -> bool {
         self.peer_is("machined:enrolment")
     }
 
-    /// Whether the certificate says that the machine has a config.
+    /// Whether the machine's certificate shows that it has a config.
     pub fn is_configured(&self) -> bool {
         self.peer_is("machined:node")
     }
@@ -168,26 +177,26 @@ impl Link {
             .is_some_and(|peer| peer.organizations.iter().any(|o| o == organization))
     }
 
-    /// The calls of a configured machine.
+    /// Returns a gRPC client for the main API, which a configured machine serves.
     pub fn machine(&self) -> MachineServiceClient<Channel> {
         MachineServiceClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_LIMIT)
             .max_encoding_message_size(MESSAGE_LIMIT)
     }
 
-    /// Those about its cluster's rollout.
+    /// Returns a gRPC client for the cluster's rollout service.
     pub fn rollouts(&self) -> RolloutServiceClient<Channel> {
         RolloutServiceClient::new(self.channel.clone())
     }
 
-    /// The calls of a machine without a config.
+    /// Returns a gRPC client for the enrolment service, which a machine without a config serves.
     pub fn enrolment(&self) -> EnrolmentServiceClient<Channel> {
         EnrolmentServiceClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_LIMIT)
             .max_encoding_message_size(MESSAGE_LIMIT)
     }
 
-    /// Waits for one answer, at most as long as a call may take.
+    /// Awaits a gRPC response with the call timeout. `operation` names the call in error messages.
     pub async fn call<T>(
         &self,
         verb: &str,
@@ -200,7 +209,7 @@ impl Link {
         self.in_time(verb, answer).await
     }
 
-    /// Waits for what takes several answers, at most as long as a call may take.
+    /// Runs `work`, which may consist of several API calls, within a single call timeout.
     pub async fn in_time<T>(
         &self,
         verb: &str,
@@ -212,10 +221,11 @@ impl Link {
         }
     }
 
-    /// What the machine serves to plain HTTP at a path: its metrics.
+    /// Fetches `path` from the machine with a plain HTTP GET and returns the body. Used for
+    /// metrics.
     pub async fn text(&self, path: &str) -> Result<String, Failure> {
         let target = self.target.label();
-        let failed = |why: String| Failure::failed(format!("{target}: {path}: {why}"));
+        let failed = |why: String| Failure::failed(format!("{target}: cannot fetch {path}: {why}"));
         let request = http::Request::get(format!("http://machine{path}"))
             .body(tonic::body::Body::empty())
             .map_err(|error| failed(error.to_string()))?;
@@ -223,9 +233,9 @@ impl Link {
             let answer = self.channel.clone().oneshot(request).await;
             let answer =
                 answer.map_err(|error| explain::transport(&self.target, &error, &self.notes))?;
-            // An agent that does not know the path takes it for a call of gRPC.
+            // An agent that does not know the path treats the request as a gRPC call.
             if answer.headers().contains_key("grpc-status") {
-                return Err(failed("this agent does not serve it".to_owned()));
+                return Err(failed("the machine's agent does not serve this path".to_owned()));
             }
             let status = answer.status();
             let body = Limited::new(answer.into_body(), LARGEST_TEXT)
@@ -242,7 +252,7 @@ impl Link {
         self.in_time(path, asked).await
     }
 
-    /// A call's failure in plain words.
+    /// Converts the gRPC status of a failed call into an error for the user.
     pub fn told(&self, verb: &str, status: &tonic::Status) -> Failure {
         explain::status(&self.target, verb, status, &self.notes)
     }

@@ -1,4 +1,5 @@
-//! One module a command, or a few that belong together.
+//! Dispatches the parsed command line. Each submodule implements one command, or a few related
+//! ones.
 
 mod apply;
 mod bootstrap;
@@ -38,7 +39,7 @@ use crate::args::{Cli, Command};
 use crate::dashboard;
 use crate::failure::Failure;
 
-/// Runs one command.
+/// Runs the subcommand that the parsed command line selects.
 pub async fn run(cli: Cli) -> Result<(), Failure> {
     let common = &cli.common;
     match cli.command {

@@ -1,7 +1,10 @@
-//! The command line for a workstation. `main` calls [`run`]; everything else is
-//! here so that tests reach it.
+//! `machinectl`, the command-line client that manages machined nodes from a workstation.
 //!
-//! `println!` and its like end the program where nobody reads; see [`tell!`] and [`files::print`].
+//! `main` parses the command line defined in [`args`] and calls [`run`]. Everything else is in this
+//! library, so that tests can use it.
+//!
+//! `println!` and `eprintln!` panic on a closed pipe, so they are forbidden; use [`tell!`] and
+//! [`files::print`].
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod args;

@@ -1,4 +1,5 @@
-//! `machinectl`: sets up and looks after machines that run machined.
+//! The `machinectl` binary, which sets up and manages machines that run machined. It parses the
+//! command line, suggests corrections for usage errors, and calls `machinectl::run`.
 
 use std::process::ExitCode;
 
@@ -22,7 +23,7 @@ fn main() -> ExitCode {
         .build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(machinectl::run(cli)),
-        Err(error) => Err(Failure::failed(format!("start: {error}"))),
+        Err(error) => Err(Failure::failed(format!("cannot start the async runtime: {error}"))),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -36,7 +37,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// What was typed, the program's name first.
+/// Returns the command-line arguments, starting with the program name.
 fn words() -> Vec<String> {
     let typed = std::env::args_os().skip(1);
     let typed = typed.map(|word| word.to_string_lossy().into_owned());

@@ -1,10 +1,9 @@
-//! The wall clock: what is known of it, and the one time it is set.
+//! Detects a wrong system clock, and advances a clock that is behind.
 //!
-//! Certificates are valid from a day to a day, so a node whose clock is behind,
-//! as after a boot without a battery, neither trusts nor is trusted. A clock
-//! cannot be before what has certainly happened; that much the agent mends by
-//! itself, once, at its start. A clock that is ahead looks like any other time: it
-//! is known only by another one, that of whoever sends a config.
+//! A machine whose clock is behind, for example after booting without an RTC battery, rejects valid
+//! certificates and is rejected in turn. The time cannot be earlier than events that the machine
+//! has recorded, so the agent corrects that case once, at startup. A clock that is ahead can only
+//! be detected by comparison with another clock: that of the client that sent a config.
 
 use machine_config::ClusterSecrets;
 use machine_node::host::clock;
@@ -12,29 +11,29 @@ use machine_node::ledger::{Entry, Generation};
 use machine_node::time::now_ms;
 use machine_pki::leaf::Lifetime;
 
-/// Differences up to this are an inexact clock's, not a wrong one's.
+/// One day. A clock that is off by up to this much is considered imprecise, not wrong.
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// A correction made at the start.
+/// Records that the agent moved the system clock forward at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Raised {
-    /// What the clock said.
+    /// The time before the adjustment, in Unix milliseconds.
     pub from_ms: i64,
-    /// What it was set to.
+    /// The time after the adjustment, in Unix milliseconds.
     pub to_ms: i64,
 }
 
-/// A config's acceptance, by both clocks.
+/// The time at which a config was accepted, according to this machine's clock and to the client's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Accepted {
-    /// By this machine's clock.
+    /// The time on this machine's clock, in Unix milliseconds.
     pub here_ms: i64,
-    /// By the sender's, where it told it.
+    /// The time on the client's clock, if the client sent it.
     pub there_ms: Option<i64>,
 }
 
 impl Accepted {
-    /// Of a generation.
+    /// Returns the timestamps of a config generation.
     pub fn of(generation: &Generation) -> Self {
         Self {
             here_ms: generation.accepted_ms,
@@ -42,14 +41,15 @@ impl Accepted {
         }
     }
 
-    /// The moment that has passed whichever of the two was right.
+    /// Returns the earlier of the two timestamps, which is in the past whichever clock was right.
     pub fn passed_ms(self) -> i64 {
         self.there_ms
             .map_or(self.here_ms, |there| there.min(self.here_ms))
     }
 
-    // The sender's clock, as long as this one still differs from it as it did then. One that has
-    // been set since is on the other side of one of the two.
+    // Returns the client's timestamp if the two clocks differed by more than a day and this
+    // machine's clock has not been corrected since. A correction would have moved `now_ms` past one
+    // of the two timestamps.
     fn contradicted(self, now_ms: i64) -> Option<i64> {
         let there = self.there_ms?;
         let ahead = self.here_ms.saturating_sub(there) > DAY_MS;
@@ -60,22 +60,22 @@ impl Accepted {
     }
 }
 
-/// What is known of the time.
+/// The facts from which the agent decides whether the system clock is wrong.
 #[derive(Debug, Clone, Default)]
 pub struct View {
-    /// The clock.
+    /// The system clock, in Unix milliseconds.
     pub now_ms: i64,
-    /// The newest generation's time.
+    /// When the newest config generation was accepted.
     pub newest: Option<Accepted>,
-    /// From when until when the machine authority is valid, in seconds.
+    /// The start and end of the machine CA's validity, in Unix seconds.
     pub authority: Option<(i64, i64)>,
-    /// What was mended.
+    /// The clock adjustment that the agent made at startup, if any.
     pub raised: Option<Raised>,
-    /// Whether a time server has told the time in this boot.
+    /// Whether the clock has been synchronized with an NTP server since boot.
     pub synchronized: bool,
 }
 
-/// Why the clock cannot be right, if it cannot.
+/// Returns the reason why the system clock must be wrong, or `None` if the time is plausible.
 pub fn wrong(view: &View) -> Option<String> {
     let today = day(view.now_ms);
     if let Some((from, until)) = view.authority {
@@ -83,14 +83,13 @@ pub fn wrong(view: &View) -> Option<String> {
         if view.now_ms < from_ms {
             let made = day(from_ms);
             return Some(format!(
-                "it says {today}, and the cluster's machine authority was made on {made}"
+                "the system clock reads {today}, but the cluster's machine CA is only valid from {made}"
             ));
         }
         if view.now_ms > until_ms {
             let end = day(until_ms);
             return Some(format!(
-                "it says {today}, and the cluster's machine authority expired on {end}: \
-                 either the clock is ahead or the authority has to be replaced"
+                "the system clock reads {today}, but the cluster's machine CA expired on {end}: either the clock is ahead or the CA must be replaced"
             ));
         }
     }
@@ -98,33 +97,35 @@ pub fn wrong(view: &View) -> Option<String> {
     if let Some(newest) = passed.filter(|n| n.saturating_sub(DAY_MS) > view.now_ms) {
         let newest = day(newest);
         return Some(format!(
-            "it says {today}, and the config in the ledger was accepted on {newest}"
+            "the system clock reads {today}, but the stored config was accepted later, on {newest}"
         ));
     }
     let newest = view.newest.filter(|_| !view.synchronized);
     if let Some((newest, there)) = newest.and_then(|n| Some((n, n.contradicted(view.now_ms)?))) {
         return Some(format!(
-            "it says {today}; when it said {}, the clock of whoever sent the config in the \
-             ledger said {}: one of the two is wrong",
+            "the system clock reads {today}; it read {} when the stored config was accepted, while the client's clock read {}: one of the two clocks is wrong",
             day(newest.here_ms),
             day(there)
         ));
     }
     let raised = view.raised.filter(|_| !view.synchronized)?;
-    // By less it is as good as any other clock that nobody has confirmed.
+    // After a small adjustment, the clock is as trustworthy as any other unsynchronized clock.
     if raised.to_ms.saturating_sub(raised.from_ms) <= DAY_MS {
         return None;
     }
     Some(format!(
-        "it said {} when the agent started and was set to {}, the last time this machine \
-         knows of; no time server has confirmed it",
+        "the system clock read {} when the agent started, and was advanced to {}, the latest time \
+         recorded on this machine; no NTP server has confirmed the time yet",
         day(raised.from_ms),
         day(raised.to_ms)
     ))
 }
 
-/// What the clock has to be set to, given moments that have certainly passed, and the one from which on certificates
-/// are valid: that one counts also by minutes, as where a clock is in local time.
+/// Returns the time to which the clock must be advanced, or `None` if it can stay.
+///
+/// `past_times` are known to be in the past, and count only if the clock is more than a day behind
+/// them. `not_before` is when the certificates become valid. It counts even for a difference of
+/// minutes, as happens when the hardware clock is set to local time.
 pub fn floor(
     now_ms: i64,
     passed: impl IntoIterator<Item = i64>,
@@ -135,26 +136,26 @@ pub fn floor(
     last.max(begun.filter(|begun| *begun > now_ms))
 }
 
-/// From when on the machine API can show who it is, unix milliseconds: before it nobody could reach the machine,
-/// nor set its clock.
+/// Returns the time, in Unix milliseconds, from which the machine API's certificates are valid.
+/// While the clock is earlier, no client can connect, not even to correct the clock.
 pub fn begun(secrets: &ClusterSecrets) -> Option<i64> {
     let identity = secrets.machine_identity.as_ref();
     let certificates = identity.map(|own| own.certificate.as_str()).into_iter();
     begun_by(certificates.chain([secrets.machine_ca.certificate.as_str()]))
 }
 
-/// The same of certificates.
+/// Returns the latest `notBefore` of the PEM certificates, in Unix milliseconds.
 fn begun_by<'a>(certificates: impl Iterator<Item = &'a str>) -> Option<i64> {
     let facts = certificates.filter_map(|pem| machine_pki::inspect(pem).ok());
     facts.map(|f| f.not_before.saturating_mul(1000)).max()
 }
 
-/// Sets a clock that is behind to the last time this machine knows of. The
-/// newest generation counts, not the newest time in the ledger: one accepted
-/// under a clock that was ahead is outlived by the next.
+/// If the clock is behind, advances it to the latest time recorded on this machine. Uses the newest
+/// config generation rather than the latest timestamp in the ledger, so a timestamp from a clock
+/// that was ahead is superseded by the next config.
 ///
-/// `synchronized_ms`: when a time server has told the time last, as timesyncd keeps it. A clock that was ahead
-/// and has been set right since is in there too: it counts at the start alone.
+/// `synchronized_ms` is the time of the last NTP sync, as stored by systemd-timesyncd. It may stem
+/// from a clock that was ahead and has since been corrected, so it is only used at startup.
 pub fn raise(
     newest: Option<&Entry>,
     synchronized_ms: Option<i64>,
@@ -166,7 +167,8 @@ pub fn raise(
     to(from_ms, passed, secrets.and_then(begun))
 }
 
-/// The same before there is a config: the certificates by which this machine is to be enrolled have begun.
+/// For a machine without a config: advances the clock, if necessary, to the time from which its
+/// enrolment certificates are valid.
 pub fn raise_for<'a>(
     certificates: impl Iterator<Item = &'a str>,
 ) -> Result<Option<Raised>, String> {
@@ -178,7 +180,7 @@ fn to(
     passed: impl IntoIterator<Item = i64>,
     begun: Option<i64>,
 ) -> Result<Option<Raised>, String> {
-    // A time server knows better than whoever made them.
+    // An NTP server is more reliable than the clock of the certificates' issuer.
     let begun = begun.filter(|_| !clock::synchronized());
     let Some(to_ms) = floor(from_ms, passed, begun) else {
         return Ok(None);
@@ -187,18 +189,18 @@ fn to(
     Ok(Some(Raised { from_ms, to_ms }))
 }
 
-/// Whether a certificate made at one moment has to be made anew at another: its
-/// time has come, or the clock has been set back to before it begins.
+/// Whether a certificate issued at `issued_ms` must be renewed: half of its lifetime has passed, or
+/// the clock has been set back to before its `notBefore`.
 pub fn outdated(made_ms: i64, now_ms: i64, half_life_ms: i64) -> bool {
     let begun_ms = made_ms - i64::try_from(Lifetime::CLOCK_SKEW.as_millis()).unwrap_or(0);
     now_ms < begun_ms || now_ms > made_ms.saturating_add(half_life_ms)
 }
 
-/// A moment's day, UTC.
+/// Formats Unix milliseconds as a UTC date, `YYYY-MM-DD`.
 pub fn day(ms: i64) -> String {
     match jiff::Timestamp::from_millisecond(ms) {
         Ok(moment) => moment.strftime("%Y-%m-%d").to_string(),
-        // Beyond the year 9999.
+        // The time is after the year 9999.
         Err(_) => format!("{ms} ms after 1970"),
     }
 }

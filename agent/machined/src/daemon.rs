@@ -1,5 +1,5 @@
-//! Puts the parts together: maintenance until there is a config, then the loop
-//! and the machine API.
+//! Starts the agent. It runs in maintenance mode until the machine has a config, then runs the
+//! reconciler and the machine API.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,16 +40,19 @@ use crate::wake::Wake;
 use crate::watch::Watch;
 use crate::watchdog::Watchdog;
 
-/// Between tries of what only another's end makes possible: a port, a partition.
+/// The delay before retrying a startup step that is blocked from outside, such as by a port in use
+/// or an unreadable partition.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// How long udev has to load drivers, and they to take what is theirs.
+/// How long to wait for udev to load drivers, and for them to bind, before reporting devices
+/// without a driver.
 const DRIVERS_LOAD: Duration = Duration::from_secs(30);
 
-/// How long the network, a name server and a time server have until the time was told.
+/// How long to wait for the network, DNS and the first NTP sync before reporting an unsynchronized
+/// clock.
 const TIME_TOLD: Duration = Duration::from_secs(600);
 
-/// Runs until told to stop.
+/// Runs the agent until it receives SIGTERM or SIGINT.
 pub async fn run() -> anyhow::Result<()> {
     let board = Arc::new(Board::with_console(boot::console));
     let stop = stop_on_signal()?;
@@ -78,7 +81,7 @@ pub async fn run() -> anyhow::Result<()> {
         let Some(socket) = listen(&board, &stop).await else {
             return Ok(());
         };
-        ready("in maintenance: waiting for a config");
+        ready("maintenance mode: waiting for a config");
         let ended = Box::pin(maintenance::run(
             Arc::clone(&socket),
             Arc::clone(&ledger),
@@ -99,7 +102,7 @@ pub async fn run() -> anyhow::Result<()> {
                 board.emit(
                     "config",
                     format!("generation {generation}"),
-                    "accepted by enrolment",
+                    "config accepted during enrolment",
                 );
             }
         }
@@ -116,18 +119,18 @@ pub async fn run() -> anyhow::Result<()> {
     Box::pin(configured(begun, stop)).await
 }
 
-/// What is there before there is a config.
+/// The state that is set up before the machine has a config, and handed on to the configured agent.
 struct Begun {
     ledger: Arc<Ledger>,
     board: Arc<Board>,
     audit: Audit,
     watchdog: Watchdog,
     raised: Option<Raised>,
-    /// That of maintenance, if there was one.
+    /// The API socket that maintenance mode opened, if the agent started in maintenance mode.
     listener: Option<Arc<TcpListener>>,
 }
 
-/// The loop, the machine API and what wakes them, until `stop`.
+/// Runs the reconciler, the machine API and the background watchers until `stop` is cancelled.
 async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()> {
     let Begun {
         ledger,
@@ -139,7 +142,7 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
     } = begun;
     let entry = ledger
         .current()
-        .context("the ledger lost the config it has just accepted")?;
+        .context("the ledger has no active config, although a config was just accepted")?;
     let asked = Arc::<CertificateRequests>::default();
     let identity = Identity::new(
         &entry,
@@ -151,8 +154,7 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
     let of_this_boot = trial::failed().into_iter().chain(not_wiped::condition());
     board.set_conditions(Source::Boot, of_this_boot.collect());
     if let Some(version) = trial::kept_unchecked() {
-        let message = "was kept without health checks, because the boot loader could not count its boot; \
-                       check that the boot partition is writable";
+        let message = "the new OS version was kept without health checks, because the boot loader could not count the boot attempt; check that the boot partition is writable";
         board.emit("upgrade", format!("version {version}"), message);
     }
     let wake = Wake::default();
@@ -202,20 +204,20 @@ async fn configured(begun: Begun, stop: CancellationToken) -> anyhow::Result<()>
     };
     ready("configured");
     let serve = async {
-        // The machine is kept as it should be also while nobody can ask for it.
+        // The reconciler keeps running while the API port is unavailable.
         let socket = match listener {
             Some(socket) => Some(socket),
             None => listen(&board, &stop).await,
         };
         let Some(socket) = socket else { return Ok(()) };
         boot::console(&format!(
-            "machined: {} serves the machine API, generation {}",
+            "machined: {} is serving the machine API with config generation {}",
             entry.bundle.config.hostname(),
             entry.generation.number
         ));
         api::serve(socket, front, parts, stop.clone()).await
     };
-    // Each runs until `stop`; the first to end by itself has failed.
+    // Only the API server returns on `stop`. Any task that returns earlier has failed.
     tokio::select! {
         served = serve => served?,
         () = reconciler.run() => {}
@@ -237,7 +239,8 @@ fn orders(ledger: &Path, board: Arc<Board>, wake: Wake) -> Arc<Orders> {
     });
     let orders = Orders::new(Path::new(NOTES), ledger, tell);
     if !orders.in_progress() {
-        // Of an order that could not be written down. If it stays, the watcher that honours it says so.
+        // Remove a marker left by an operation that could not be stored. If this fails, the watcher
+        // that acts on the marker reports it.
         let _ = files::forget_note(Path::new(LEAVING));
     }
     orders
@@ -257,8 +260,8 @@ async fn listen(board: &Board, stop: &CancellationToken) -> Option<Arc<TcpListen
     .await
 }
 
-/// Tries until it works or `stop`: an agent that ended instead would be started
-/// again and again, and say nothing but that.
+/// Retries `attempt` until it succeeds or `stop` is cancelled, and reports each failure as a
+/// condition. Exiting instead would only cause a restart loop that hides the cause.
 async fn patiently<T, E: std::error::Error>(
     board: &Board,
     stop: &CancellationToken,
@@ -292,17 +295,17 @@ async fn patiently<T, E: std::error::Error>(
     }
 }
 
-// Before anything is signed or believed: certificates are valid from a day on.
+// Must run before any certificate is signed or verified, because both depend on the date.
 fn raise_clock(ledger: &Ledger, synchronized_ms: Option<i64>) -> Option<Raised> {
     match clock::raise(ledger.get(0).ok().as_deref(), synchronized_ms) {
         Ok(raised) => {
             if let Some(Raised { from_ms, to_ms }) = raised {
                 let (from, to) = (clock::day(from_ms), clock::day(to_ms));
-                tracing::warn!("the clock said {from}; set to {to}, the last time known here");
+                tracing::warn!("the system clock read {from}; advanced it to {to}, the latest time recorded on this machine");
             }
             raised
         }
-        // The look says what is wrong with it.
+        // The next reconcile pass reports the wrong clock as a condition.
         Err(error) => {
             tracing::warn!("{error}");
             None
@@ -310,40 +313,39 @@ fn raise_clock(ledger: &Ledger, synchronized_ms: Option<i64>) -> Option<Raised> 
     }
 }
 
-// A config was accepted here once and none of them can be used: that is no new
-// machine, and whoever stands before it has to hear so (docs/decisions/0004).
+// Sets a condition if the ledger has config generations but none is readable, so that the operator
+// does not mistake the machine for a new one (docs/decisions/0004).
 fn damaged(ledger: &Ledger, board: &Board) {
     let unreadable = ledger.unreadable();
     let Some(first) = unreadable.first() else {
         return;
     };
     let message = format!(
-        "this machine had a config, and none of its {} generations can be used: {first}",
+        "this machine was configured, but none of its {} stored config generations is usable: {first}",
         unreadable.len()
     );
     let condition = Condition::new(Kind::StateUnreadable, "ledger", message).next(
-        "boot the version that wrote them, or enrol this machine again with its own config; \
-         the damaged files are kept",
+        "boot the OS version that stored the configs, or enrol this machine again with the same config; the damaged files are kept",
     );
     board.set_conditions(Source::Boot, vec![condition]);
 }
 
-/// Names the cards and adapters that nothing drives, once.
+/// Reports, once after startup, the NICs and storage adapters that have no driver.
 async fn undriven(board: Arc<Board>) {
     tokio::time::sleep(DRIVERS_LOAD).await;
     for (place, what) in devices::without_driver(Path::new(devices::PCI)) {
-        let why = format!("{what} has no driver here, or none that finds its firmware");
+        let why = format!("no driver is bound to {what}: the OS image lacks its driver or its firmware");
         boot::console(&format!("machined: {place}: {why}"));
         board.emit("hardware", place, why);
     }
 }
 
-/// Says once that the clock is left to itself: neither DHCP nor the config may name a time server, and nobody else is asked.
+/// Reports once if the clock has not been synchronized. There is no default NTP server, so this
+/// happens if neither DHCP nor the config specifies one.
 async fn untimed(board: Arc<Board>, told: fn() -> bool) {
     tokio::time::sleep(TIME_TOLD).await;
     if !told() {
-        let why = "no time server has told the time since the machine started: \
-                   machine.network.timeServers names some";
+        let why = "the clock has not been synchronized with an NTP server since boot: set machine.network.timeServers";
         board.emit("hardware", "clock", why);
     }
 }
@@ -365,7 +367,7 @@ fn stop_on_signal() -> anyhow::Result<CancellationToken> {
     Ok(stop)
 }
 
-// Outside systemd nobody listens, which is fine.
+// The error is ignored, because there is no notification socket outside systemd.
 fn ready(status: &str) {
     let states = [
         sd_notify::NotifyState::Ready,

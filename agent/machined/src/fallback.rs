@@ -1,5 +1,7 @@
-//! A program that ends again and again over what a new config gives it beyond its defaults goes on with what it ran
-//! with before. All else of the config is in effect.
+//! Reverts a component's extra settings if they make it crash.
+//!
+//! If a component such as kubelet enters a crash loop after a config changes its extra settings, it
+//! falls back to the last extra settings that worked. The rest of the config stays in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,17 +18,18 @@ use machine_plan::stages::Stage;
 use crate::status::{StageStatus, StageVerdict};
 use crate::watch::Looping;
 
-/// What is known of it.
+/// Tracks which extra settings each component has run with successfully, and which made it crash.
 pub struct Fallback {
     ledger: Arc<Ledger>,
     image: Option<KubernetesVersion>,
     kept: Extras,
     up: BTreeMap<Program, Up>,
-    /// Who was given something else, and is still counted by its ends of before.
+    /// The components whose settings were just replaced, but which still count as crash-looping
+    /// because of earlier crashes.
     changed: BTreeSet<Program>,
 }
 
-/// Who does its work, and has not restarted.
+/// A period in which a component has been healthy and has not restarted.
 #[derive(PartialEq)]
 struct Up {
     generation: u64,
@@ -34,11 +37,13 @@ struct Up {
     since: Instant,
 }
 
-/// Who refuses what a generation gives it, and with whose extra settings it runs.
+/// The components that crash with the active config's extra settings, each with the config
+/// generation whose settings it uses instead.
 pub type Refusing = Vec<(Program, Option<u64>)>;
 
 impl Fallback {
-    /// On an image with this Kubernetes.
+    /// Loads the stored fallback state. `kubernetes_version` is the version in the running OS
+    /// image.
     pub fn new(ledger: Arc<Ledger>, image: Option<KubernetesVersion>) -> Self {
         let kept = ledger.extras();
         Self {
@@ -50,7 +55,8 @@ impl Fallback {
         }
     }
 
-    /// Whose settings of this generation are not in effect.
+    /// Returns the components that do not use the extra settings of `generation`, because they
+    /// crashed with them.
     pub fn refusing(&self, generation: u64) -> Refusing {
         let refuses = |program: &Program| {
             let refused = self.kept.refused.get(program.name());
@@ -64,7 +70,8 @@ impl Fallback {
             .collect()
     }
 
-    /// What the machine is made by: the document in force, but for what programs refuse.
+    /// Returns the config to apply: the active config, with any extra settings that crashed a
+    /// component replaced by their fallback.
     pub fn config(&self, entry: &Entry) -> MachineConfig {
         let refusing = self.refusing(entry.generation.number).into_iter();
         let config = entry.bundle.config.clone();
@@ -73,19 +80,19 @@ impl Fallback {
         })
     }
 
-    /// What is wrong.
+    /// Returns a condition for each component that is running with fallback settings.
     pub fn conditions(&self, entry: &Entry) -> Vec<Condition> {
         let number = entry.generation.number;
         let condition = |(program, instead): (Program, Option<u64>)| {
             let instead = match instead {
-                Some(ran) => format!("with those of generation {ran}"),
-                None => "without any".to_owned(),
+                Some(ran) => format!("with the extra settings of generation {ran}"),
+                None => "without extra settings".to_owned(),
             };
             let message = format!(
-                "it ended again and again with its extra settings of generation {number}, and runs {instead}"
+                "the component crashed repeatedly with the extra settings of config generation {number}, and now runs {instead}"
             );
             let next = format!(
-                "correct them in {}, and apply the config: it is tried anew then",
+                "correct the extra settings in {} and apply the config to try again",
                 program.section()
             );
             let condition = Condition::new(Kind::SettingsRefused, program.name(), message);
@@ -95,7 +102,8 @@ impl Fallback {
         self.refusing(number).into_iter().map(condition).collect()
     }
 
-    /// When there is news without a change: who is up for long enough has run.
+    /// Returns the time until the next component has been up long enough for its settings to count
+    /// as working.
     pub fn pause(&self, now: Instant) -> Option<Duration> {
         let waits = self.up.iter();
         let waits = waits.filter(|(program, up)| !self.has_run(**program, up.generation));
@@ -103,7 +111,7 @@ impl Fallback {
         waits.map(|(_, up)| left(up)).min()
     }
 
-    /// Takes in what a look saw, and says whether the machine is to be made by another config than before.
+    /// Updates the state from a reconcile pass. Returns whether the effective config has changed.
     pub fn note(
         &mut self,
         entry: &Entry,
@@ -115,12 +123,12 @@ impl Fallback {
         let generation = entry.generation.number;
         let (before, refusing) = (self.kept.clone(), self.refusing(generation));
         for program in Program::ALL {
-            // It ends where no etcd answers, whatever its settings are.
+            // The API server crashes while etcd is unreachable, whatever its settings are.
             if program == Program::ApiServer && !etcd_answers(observed) {
                 self.up.remove(&program);
                 continue;
             }
-            // And kubelet where containerd does.
+            // Likewise, kubelet crashes while containerd is down.
             let looping = |program: Program| {
                 let is =
                     move |one: &&Looping| one.name.trim_end_matches(".service") == program.name();
@@ -176,13 +184,15 @@ impl Fallback {
         self.refusing(generation) != refusing
     }
 
-    /// It ends again and again with what it has.
+    /// Handles a component that is in a crash loop, by falling back to other settings if there are
+    /// any.
     fn ends(&mut self, program: Program, entry: &Entry, running: &Looping) {
         let generation = entry.generation.number;
         let name = program.name();
         let refused = self.kept.refused.get(name);
         if refused.is_some_and(|refused| refused.generation == generation) {
-            // Those of before, which only another image has run with: it goes on without any.
+            // The fallback settings crash too. If they have only worked on another Kubernetes
+            // version, run without extra settings.
             let image = self.image.map(|image| image.to_string());
             if self
                 .kept
@@ -210,7 +220,8 @@ impl Fallback {
         self.kept.ran.get(program.name()) == Some(&Ran::on(generation, self.image))
     }
 
-    /// The last generation but this one whose settings it ran with.
+    /// Returns the last config generation, other than `generation`, whose settings worked for the
+    /// component.
     fn instead(&self, program: Program, generation: u64) -> Option<Arc<Entry>> {
         let ran = self.kept.ran.get(program.name())?.generation;
         self.ledger.get(ran).ok().filter(|_| ran != generation)
@@ -222,8 +233,9 @@ impl Fallback {
     }
 }
 
-/// A machine that an earlier release has run for a boot or more runs with what it has. That of a new one is yet to be seen:
-/// what is kept from here on says so after a power cut too.
+/// Creates and stores the first record. If the active config is from an earlier boot, an older
+/// release already ran with it, so its settings count as working. On a new machine the record is
+/// empty, and storing it keeps a power cut from making untested settings count as working.
 fn before_it_was_kept(ledger: &Ledger, image: Option<KubernetesVersion>) -> Extras {
     let mut extras = Extras::default();
     let current = ledger.current().map(|entry| entry.generation.clone());
@@ -238,7 +250,7 @@ fn before_it_was_kept(ledger: &Ledger, image: Option<KubernetesVersion>) -> Extr
 
 fn keep(ledger: &Ledger, extras: &Extras) {
     if let Err(error) = ledger.keep_extras(extras) {
-        tracing::warn!("cannot remember which settings programs run with: {error}");
+        tracing::warn!("cannot store which extra settings work for each component: {error}");
     }
 }
 
@@ -246,7 +258,7 @@ fn etcd_answers(observed: &Observed) -> bool {
     observed.etcd.health == Probe::Seen(()) || observed.etcd.members.seen().is_some()
 }
 
-/// How often it was restarted, where it does its work.
+/// Returns the component's restart count, or `None` if the component is not healthy.
 fn restarts(program: Program, observed: &Observed, stages: &[StageStatus]) -> Option<u32> {
     let node_ready = observed.kube.node.seen().is_some_and(|node| node.ready);
     let (stage, works) = match program {

@@ -1,6 +1,8 @@
-//! The machine API's own certificate: renewed at half life or when what it should
-//! say changes. A machine that holds the authority's key makes it in memory and never writes it; a
-//! worker asks a control plane machine.
+//! Manages the machine API's server certificate, which is renewed at half of its lifetime or when
+//! its names or CA change.
+//!
+//! A machine that has the CA key issues the certificate in memory and never writes it to disk. A
+//! worker requests the certificate from a control plane.
 
 mod worker;
 
@@ -25,27 +27,29 @@ use crate::clock;
 use crate::status::Board;
 use crate::wake::Wake;
 
-/// How often addresses are compared, and a worker that has no certificate of a
-/// control plane's asks again. Reading addresses costs some ten microseconds.
+/// How often to check the certificate against the machine's addresses. A worker also retries a
+/// failed signing request at this interval. Reading the addresses takes some ten microseconds.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// Likewise, while kubelet cannot join without it.
+/// The shorter retry interval that applies while kubelet needs a client certificate to join the
+/// cluster.
 const JOINING_RETRY: Duration = Duration::from_secs(5);
 
 /// How long a control plane may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the API shows, and what it was made from.
+/// The machine API's server certificate, and the state needed to renew it.
 pub struct Identity {
-    /// For the server.
+    /// The TLS configuration that the API server uses. It is updated on each renewal.
     pub front: Arc<ServerTls>,
     basis: Basis,
-    /// When the certificate shown was signed, in unix milliseconds; never yet for a worker that shows
-    /// what it was enrolled with.
+    /// When the current certificate was signed, in Unix milliseconds. `None` while a worker still
+    /// presents its long-lived identity.
     signed: Option<i64>,
-    /// Where a worker keeps what it proves itself by.
+    /// The file in which a worker stores its long-lived certificate and key.
     kept: PathBuf,
-    /// What its kubelet waits for.
+    /// Records failed requests for kubelet's client certificate, so that the reconciler can report
+    /// them.
     asked: Arc<CertificateRequests>,
 }
 
@@ -53,7 +57,7 @@ pub struct Identity {
 struct Basis {
     request: LeafRequest,
     authority: String,
-    /// What a worker was enrolled with.
+    /// The certificate and key that a worker received with its secrets.
     enrolled: Option<MachineIdentity>,
 }
 
@@ -70,10 +74,10 @@ impl Identity {
         let (credentials, signed) = if entry.bundle.config.role().holds_keys() {
             match issue(entry, &basis.request) {
                 Ok(issued) => (issued, Some(now_ms())),
-                // Outside the authority's life: the machine goes on, for its time servers may mend that, and is
-                // asked for one again and again.
+                // This happens if the clock is outside the CA's validity period. Keep running,
+                // because NTP may correct the clock, and keep retrying.
                 Err(error) => {
-                    tracing::error!("cannot make the machine API's certificate: {error:#}");
+                    tracing::error!("cannot issue the machine API's certificate: {error:#}");
                     (worker::first(entry, &kept)?, None)
                 }
             }
@@ -89,16 +93,17 @@ impl Identity {
         })
     }
 
-    /// Keeps it right for as long as the task lives.
+    /// Renews the server certificate whenever necessary, and on a worker requests kubelet's client
+    /// certificate. Never returns.
     pub async fn keep(mut self, ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
         let mut told = String::new();
         loop {
             if let Some(entry) = ledger.current() {
                 match self.renew(&entry, &signers(&entry, &ledger)).await {
                     Ok(true) => {
-                        tracing::info!("the machine API has a new certificate");
+                        tracing::info!("renewed the machine API's certificate");
                         told.clear();
-                        // New addresses concern other certificates too.
+                        // If the addresses changed, other certificates must be reissued too.
                         wake.wake();
                     }
                     Ok(false) => {}
@@ -121,13 +126,15 @@ impl Identity {
         }
     }
 
-    // Returns whether to ask again soon: nobody answers yet, or it is too early.
+    // Requests kubelet's client certificate. Returns whether to retry soon: no control plane
+    // responds yet, or the request came too early.
     async fn join(&self, entry: &Entry, signers: &[String], wake: &Wake) -> bool {
         let (begun, folder) = (Instant::now(), Path::new(kubelet::PKI));
         let ask = async |at: (&str, u16)| {
             worker::ask_for_kubelet(entry, &self.kept, at, folder).await?;
-            tracing::info!("kubelet has a certificate signed by {}", at.0);
-            // One that runs has another machine's name, or one of a clock that was wrong.
+            tracing::info!("kubelet's client certificate was signed by control plane {}", at.0);
+            // A kubelet that is already running uses a certificate for another hostname, or one
+            // issued under a wrong clock.
             Ok(kubelet::starts_again()?)
         };
         let refused = match any(signers, ask).await {
@@ -146,7 +153,8 @@ impl Identity {
     async fn renew(&mut self, entry: &Entry, signers: &[String]) -> anyhow::Result<bool> {
         let basis = Basis::of(entry)?;
         let half_life = i64::try_from(Lifetime::MACHINE_API.as_millis() / 2).unwrap_or(i64::MAX);
-        // By the clock that its readers have: set back, it would begin in their future.
+        // Use the wall clock, as clients do: after the clock is set back, the certificate may not
+        // be valid yet.
         let young = |signed: i64| !clock::outdated(signed, now_ms(), half_life);
         if self.signed.is_some_and(young) && basis == self.basis {
             return Ok(false);
@@ -155,8 +163,7 @@ impl Identity {
             issue(entry, &basis.request)?
         } else {
             if basis != self.basis {
-                // Another authority's clients are let in at once, whether or not
-                // a control plane machine answers.
+                // Accept clients of the new CA immediately, even if no control plane responds.
                 self.front.replace(&worker::first(entry, &self.kept)?)?;
                 self.signed = None;
                 self.basis = Basis::of(entry)?;
@@ -180,8 +187,8 @@ impl Basis {
     }
 }
 
-// Who may sign: whoever the endpoint leads to, and since a load balancer of somebody else's may forward Kubernetes'
-// port alone, the control planes that are known.
+// Returns the hosts that can sign certificates: the control plane endpoint, then the known control
+// planes, because an external load balancer may forward only the Kubernetes port.
 fn signers(entry: &Entry, ledger: &Ledger) -> Vec<String> {
     let config = &entry.bundle.config;
     let endpoint = config.control_plane_endpoint().host().to_owned();
@@ -196,14 +203,16 @@ fn signers(entry: &Entry, ledger: &Ledger) -> Vec<String> {
     all
 }
 
-// The first answer; without any, why the first of them gave none.
+// Sends the request to each host in turn and returns the first response. If all fail, returns the
+// first host's error.
 async fn any<T>(
     hosts: &[String],
     ask: impl AsyncFn((&str, u16)) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let mut first = None;
     for host in hosts {
-        // Whoever is off must not hold up the others: the endpoint alone is given all its time.
+        // A host that is down must not delay the others. Only the endpoint gets the request's full
+        // timeout.
         if first.is_some() && !listens(host).await {
             continue;
         }
@@ -212,7 +221,7 @@ async fn any<T>(
             answer => return answer,
         }
     }
-    Err(first.unwrap_or_else(|| anyhow::anyhow!("no control plane is known")))
+    Err(first.unwrap_or_else(|| anyhow::anyhow!("no control plane address is known")))
 }
 
 async fn listens(host: &str) -> bool {
@@ -235,7 +244,7 @@ fn waits(entry: &Entry) -> bool {
 
 fn secrets(entry: &Entry) -> anyhow::Result<&ClusterSecrets> {
     let secrets = entry.bundle.secrets.as_ref();
-    secrets.ok_or_else(|| anyhow::anyhow!("the document in force has no secrets"))
+    secrets.ok_or_else(|| anyhow::anyhow!("the active config has no secrets"))
 }
 
 fn issue(entry: &Entry, request: &LeafRequest) -> anyhow::Result<Credentials> {

@@ -1,4 +1,5 @@
-//! What the machine says of itself, in numbers: the last look's status, by the words that are promised, never by sentences.
+//! Renders the machine's status as Prometheus metrics. Labels use only stable identifiers, never
+//! messages.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +15,17 @@ use prometheus_client::registry::Registry;
 
 use crate::status::Board;
 
-/// How it is written, for whoever asks over HTTP.
+/// The HTTP content type of the metrics: OpenMetrics text.
 pub const FORMAT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
 
-/// One thing that is measured.
+/// A metric family with its samples.
 #[derive(Debug)]
 struct Metric {
     name: &'static str,
     help: &'static str,
-    /// It only grows.
+    /// Whether the metric is a counter rather than a gauge.
     counts: bool,
     samples: Vec<(Labels, f64)>,
 }
@@ -54,7 +55,8 @@ impl Collector for Metrics {
     }
 }
 
-/// All of it, as Prometheus reads it. `pressure`: for how long something had to wait, and everything.
+/// Renders all metrics in the OpenMetrics text format. `pressure` is the kernel's pressure stall
+/// information (PSI).
 pub fn text(board: &Board, pressure: &[Pressure]) -> String {
     let mut all = of_status(board);
     all.extend(of_look(board));
@@ -126,42 +128,42 @@ fn of_status(board: &Board) -> Vec<Metric> {
         ),
         gauge(
             "machined_generation",
-            "The config in force.",
+            "Generation number of the active config.",
             one(number(status.generation)),
         ),
         gauge(
             "machined_settled",
-            "Whether everything is as the config says.",
+            "Whether the machine matches its config.",
             one(yes(status.settled)),
         ),
         gauge(
             "machined_node_ready",
-            "Whether the machine's node is Ready.",
+            "Whether the machine's Kubernetes Node is Ready.",
             one(yes(status.node_ready)),
         ),
         gauge(
             "machined_stage",
-            "What became of each stage of the last look.",
+            "Verdict of each stage in the last reconcile pass.",
             stages.collect(),
         ),
         gauge(
             "machined_condition_since_seconds",
-            "What is wrong, and since when, in Unix time.",
+            "Unix time at which each active problem condition began.",
             conditions.collect(),
         ),
         counter(
             "machined_looks",
-            "Looks at the machine since the agent started.",
+            "Reconcile passes since the agent started.",
             one(number(status.looks)),
         ),
         counter(
             "machined_look_outcomes",
-            "The same by the worst that became of a stage.",
+            "Reconcile passes since the agent started, by their worst stage verdict.",
             outcomes.collect(),
         ),
         counter(
             "machined_events",
-            "Events since the agent started.",
+            "Events emitted since the agent started, by kind.",
             events.collect(),
         ),
     ]
@@ -209,7 +211,7 @@ fn of_look(board: &Board) -> Vec<Metric> {
             .entry((!member.learner, member.answers()))
             .or_default() += 1;
     }
-    // Where none is there yet its age is that of all time: whoever watches it hears of that, too.
+    // If there is no backup yet, report the time 0, so that alerts on the backup's age fire too.
     let copied = match (
         &observed.etcd.backups.record,
         last.desired.etcd.backup_interval,
@@ -245,13 +247,13 @@ fn of_look(board: &Board) -> Vec<Metric> {
     vec![
         gauge(
             "machined_order_open",
-            "Whether an order is being carried out.",
+            "Whether a bootstrap, etcd or power operation is in progress.",
             orders.to_vec(),
         ),
-        gauge("machined_unit_active", "Whether a unit runs.", active),
+        gauge("machined_unit_active", "Whether a systemd unit is active.", active),
         counter(
             "machined_unit_restarts",
-            "Restarts of a unit by systemd.",
+            "Number of times that systemd has restarted a unit.",
             restarts,
         ),
         counter(
@@ -261,32 +263,32 @@ fn of_look(board: &Board) -> Vec<Metric> {
         ),
         gauge(
             "machined_certificate_end_seconds",
-            "When a certificate ends, in Unix time.",
+            "Unix time at which a certificate expires.",
             ends.collect(),
         ),
         gauge(
             "machined_file_system_size_bytes",
-            "How large a file system is.",
+            "Total size of a file system in bytes.",
             size,
         ),
         gauge(
             "machined_file_system_free_bytes",
-            "How much of it is free.",
+            "Free space on a file system in bytes.",
             free,
         ),
         gauge(
             "machined_etcd_members",
-            "Members of etcd, as this machine hears of them.",
+            "Number of etcd members, by whether they vote and whether they respond to this machine.",
             members.collect(),
         ),
         gauge(
             "machined_etcd_backup_taken_seconds",
-            "When the cluster's last proven copy of etcd's data was taken, in Unix time.",
+            "Unix time of the cluster's last verified etcd backup.",
             copied,
         ),
         gauge(
             "machined_etcd_backup_interval_seconds",
-            "How often one is to be taken.",
+            "Configured interval between etcd backups, in seconds.",
             interval,
         ),
         gauge(
@@ -313,12 +315,12 @@ fn of_rollout(rollout: &Rollout) -> [Metric; 2] {
     [
         gauge(
             "machined_rollout",
-            "The cluster's last rollout, and how it stands.",
+            "Target version and state of the cluster's most recent rollout.",
             vec![(labels, 1.0)],
         ),
         gauge(
             "machined_rollout_machines",
-            "Its machines, by how far they are.",
+            "Number of machines in the most recent rollout, by state.",
             machines.to_vec(),
         ),
     ]
@@ -332,12 +334,12 @@ fn of_pressure(pressure: &[Pressure]) -> [Metric; 2] {
     [
         counter(
             "machined_pressure_waiting_seconds",
-            "Time in which something waited for a resource.",
+            "Total time in which at least one task was waiting for a resource (PSI some).",
             samples(|one| one.waiting),
         ),
         counter(
             "machined_pressure_stalled_seconds",
-            "Time in which everything did.",
+            "Total time in which all tasks were waiting for a resource (PSI full).",
             samples(|one| one.stalled),
         ),
     ]
@@ -347,7 +349,7 @@ fn yes(is: bool) -> f64 {
     f64::from(u8::from(is))
 }
 
-/// Prometheus knows no others.
+/// Converts a count to `f64`, the only sample type in Prometheus.
 fn number(value: u64) -> f64 {
     value as f64
 }

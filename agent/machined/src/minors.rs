@@ -1,5 +1,7 @@
-//! After each look: a machine in a cluster keeps to the minors that it runs, and an API server that is never ready with a new one gets
-//! the one of before.
+//! Updates the stored Kubernetes and etcd minor versions around each reconcile pass.
+//!
+//! A machine in a cluster is pinned to the minor versions that it runs. If kube-apiserver does not
+//! become ready on a new minor version, it is rolled back to the previous one.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,7 +13,7 @@ use machine_plan::snapshot::DataVersions;
 
 use crate::status::{Board, Intermediates};
 
-/// What is known of it in this run.
+/// In-memory state for pinning minor versions and for rolling back a failed kube-apiserver upgrade.
 #[derive(Default)]
 pub struct Minors {
     fails_since: Option<Instant>,
@@ -27,7 +29,8 @@ impl Minors {
             return Ok(());
         };
         let config = &entry.bundle.config;
-        // A learner's database is being replaced by the cluster's, and the API server is asked instead.
+        // A learner's database is being replaced by the cluster's, so a learner queries the API
+        // server instead.
         let joins = || matches!(ledger.membership(), Ok(Some(member)) if !member.voter);
         if !ledger.pins().needs_data_versions(config) || joins() {
             return Ok(());
@@ -41,18 +44,19 @@ impl Minors {
         };
         let follow = |pins: Pins| pins.following_data(versions, config, image);
         let followed = follow(ledger.pins());
-        // Versions that would run anyway are stored by `note`, for which a full disk is no obstacle.
+        // Versions that would run anyway are left for `update` to store, because `update` tolerates
+        // a full disk.
         let matters = followed.kubernetes_of_data.is_some()
             || followed.run(config.clone(), image).image_versions() != config.image_versions();
         if matters && ledger.change_pins(follow)? {
             let message =
-                "this machine had no stored minor versions, and uses those of the etcd data";
+                "this machine had no stored Kubernetes and etcd minor versions, so it uses the versions that wrote the etcd data";
             board.emit("upgrade", "etcd data", message);
         }
         Ok(())
     }
 
-    /// Takes in what a look saw, and says whether anything has changed.
+    /// Updates the pinned minor versions from a reconcile pass. Returns whether they changed.
     pub fn note(
         &mut self,
         ledger: &Ledger,
@@ -61,7 +65,8 @@ impl Minors {
         look: &Intermediates,
     ) -> bool {
         let (config, observed) = (&entry.bundle.config, &look.observed);
-        // What this look was about has been raised since; a system that is tried may go back.
+        // Pin nothing during a trial boot, which may be rolled back, or if a minor version was
+        // upgraded after this pass began.
         if observed.host.on_trial
             || ledger.as_run(config.clone()).image_versions() != config.image_versions()
         {
@@ -90,7 +95,7 @@ impl Minors {
                     config.api_server_version(),
                     failing.as_secs()
                 );
-                board.emit("upgrade", "kube-apiserver", format!("goes back: {why}"));
+                board.emit("upgrade", "kube-apiserver", format!("rolling back to the previous minor version: {why}"));
                 Some(Some(why))
             }
             Some(Verdict::CannotTell(_)) | None => None,
@@ -99,12 +104,13 @@ impl Minors {
             let pins = pins.holding(config, in_cluster, observed.etcd.data.seen().is_some());
             tried.into_iter().fold(pins, Pins::tried)
         });
-        // The ledger remembers that it cannot be written, and the look says so.
+        // The ledger records a write failure itself, and the next reconcile pass reports it.
         changed.unwrap_or(false)
     }
 }
 
-/// A database that cannot be read yields no versions. etcd reports the damage when it starts.
+/// Reads from etcd's database which versions wrote it. An unreadable database yields no versions;
+/// etcd reports the damage when it starts.
 async fn scan(board: &Board) -> DataVersions {
     let scanned = tokio::task::spawn_blocking(|| Data::default().versions()).await;
     let scanned = scanned.unwrap_or_else(|error| Err(error.to_string()));

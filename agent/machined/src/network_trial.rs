@@ -1,5 +1,8 @@
-//! A change of the network proves itself: who answered before has to answer by the new config too, else the old one comes
-//! back. Nobody could bring it otherwise.
+//! Reverts a config whose network settings cut the machine off.
+//!
+//! The peers and gateways that responded before the change must also respond after it. Otherwise
+//! the previous config is restored automatically, because no operator could reach the machine to do
+//! that.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,10 +15,11 @@ use machine_plan::judge::{Evidence, Terms, Verdict};
 use crate::status::Board;
 use crate::wake::Wake;
 
-/// Between two looks for something to prove. One costs microseconds.
+/// How often to check the ledger for a network change that has yet to be verified. A check takes
+/// microseconds.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// Runs until it is dropped.
+/// Verifies each network change, and confirms or reverts its config. Never returns.
 pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
     let mut since: Option<(u64, Instant)> = None;
     loop {
@@ -29,7 +33,8 @@ pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
             _ => since.insert((number, Instant::now())).1,
         };
 
-        // An answer by the old network would make the kernel remember it for longer.
+        // Wait before probing: a reply over the old network would refresh the kernel's cached state
+        // for that network.
         if !Terms::NETWORK
             .left(&Evidence::Works, began.elapsed())
             .is_zero()
@@ -43,7 +48,8 @@ pub async fn watch(ledger: Arc<Ledger>, board: Arc<Board>, wake: Wake) {
     }
 }
 
-/// Whether another config is in force now.
+/// Confirms or reverts the config generation once the trial has a result. Returns whether the
+/// generation was reverted.
 fn judge(
     ledger: &Ledger,
     board: &Board,
@@ -57,10 +63,10 @@ fn judge(
         None => return false,
         Some(Verdict::Sick(why) | Verdict::CannotTell(why)) => why,
         Some(Verdict::Well) => {
-            let proven = "its network is proven: who answered before does so now";
+            let proven = "network change confirmed: the peers and gateways that responded before the change still respond";
             match ledger.confirm(Some(number)) {
                 Ok(_) => drop(board.emit("config", object, proven)),
-                Err(error) => tracing::warn!("cannot keep {object}: {error}"),
+                Err(error) => tracing::warn!("cannot confirm config {object}: {error}"),
             }
             return false;
         }
@@ -68,13 +74,13 @@ fn judge(
     match ledger.take_back(number) {
         Ok(back) => {
             let why =
-                format!("{missing} since its network is in effect: back to generation {back}");
+                format!("{missing} after the network change: reverted to config generation {back}");
             boot::console(&format!("machined: {object}: {why}"));
             board.emit("config", object, why);
             true
         }
         Err(error) => {
-            tracing::warn!("cannot take {object} back: {error}");
+            tracing::warn!("cannot revert config {object}: {error}");
             false
         }
     }

@@ -1,6 +1,7 @@
-//! In the agent's place while the state partition, or etcd's, cannot be mounted: it says so
-//! on the console, and has systemd try again until the rest of the machine can start.
-//! Nothing is known of this machine then, so nothing is decided or taken in.
+//! Runs instead of the agent while the state partition or etcd's partition cannot be mounted.
+//!
+//! It reports the problem on the console and retries the mounts until the boot can continue. The
+//! machine's state is unknown in the meantime, so it makes no decisions and accepts no config.
 
 use std::time::Duration;
 
@@ -9,28 +10,32 @@ use machine_node::host::journal::Journal;
 use machine_node::host::systemd::Systemd;
 use machine_node::{NodeError, boot};
 
-/// What has to be mounted, and by which unit.
+/// The required mount points, each with its systemd mount unit.
 const MOUNTS: [(&str, &str); 2] = [
     ("/var", "var.mount"),
     ("/var/lib/etcd", "var-lib-etcd.mount"),
 ];
 
-/// Bind mounts of folders in /var. They come before [`PLACES`], which creates files in /opt.
+/// The units that bind-mount directories from /var. They must start before
+/// [`VAR_DIRECTORIES_UNIT`], which creates files in /opt.
 const HOST_FOLDERS: [&str; 4] = ["home.mount", "mnt.mount", "opt.mount", "srv.mount"];
 
-/// What makes the places in /var that programs expect: at boot there was no /var to make them in.
+/// The unit that creates the directories in /var that other components expect. It must run again,
+/// because /var was missing at boot.
 const PLACES: &str = "machined-places.service";
 
-/// All that could not start for want of it, the agent and the network among it.
+/// The systemd target that starts everything that was blocked by the missing mount, including the
+/// agent and the network.
 const REST: &str = "multi-user.target";
 
-/// Between two tries.
+/// The delay between attempts to mount the partitions.
 const MOUNT_RETRY: Duration = Duration::from_secs(20);
 
-/// Lines quoted: the mount's own reason is among systemd's last words.
+/// How many of the mount unit's last journal lines to quote. They include the reason why the mount
+/// failed.
 const LINES: usize = 5;
 
-/// Runs until the agent was started.
+/// Retries the mounts until they succeed and the agent has been started.
 pub async fn run() -> anyhow::Result<()> {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let (place, unit) = absent(&mounts);
@@ -41,7 +46,7 @@ pub async fn run() -> anyhow::Result<()> {
     loop {
         match again(&systemd).await {
             Ok(()) => break,
-            Err(error) => tracing::info!("no state yet: {error}"),
+            Err(error) => tracing::info!("cannot mount the partitions and resume the boot yet: {error}"),
         }
         tokio::time::sleep(MOUNT_RETRY).await;
     }
@@ -69,8 +74,7 @@ fn absent(mounts: &str) -> (&'static str, &'static str) {
 
 fn missing(place: &str, log: Vec<String>) -> Condition {
     let message = "the partition cannot be mounted, so the agent does not start";
-    let step = "attach the disk that it was installed on; if the file system is damaged for \
-        good, wipe the partition, reboot and enrol the machine again";
+    let step = "attach the disk that the machine was installed on; if the file system is damaged beyond repair, wipe the partition, reboot and enrol the machine again";
     let skip = log.len().saturating_sub(LINES);
     let log = log.iter().skip(skip);
     Condition {

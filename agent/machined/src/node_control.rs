@@ -1,4 +1,5 @@
-//! What the API has done to the machine directly.
+//! Implements the actions that the machine API performs directly on the machine, without going
+//! through the reconciler.
 
 mod begin;
 mod data;
@@ -25,7 +26,7 @@ use crate::api::control::Units;
 use crate::status::Board;
 use crate::wake::Wake;
 
-/// The units this agent looks after.
+/// The systemd units that the API lists and can restart.
 const SERVICES: [&str; 13] = [
     "containerd.service",
     ETCD,
@@ -42,7 +43,7 @@ const SERVICES: [&str; 13] = [
     "systemd-timesyncd.service",
 ];
 
-/// Those that only a node of Kubernetes runs.
+/// The managed units that run only on Kubernetes nodes, not on machines with role `etcd`.
 const OF_NODES: [&str; 4] = [
     "containerd.service",
     "haproxy.service",
@@ -50,17 +51,18 @@ const OF_NODES: [&str; 4] = [
     "kubelet.service",
 ];
 
-/// See [`crate::api::control`].
+/// Performs the API's direct actions on the real machine, by implementing the traits in
+/// [`crate::api::control`].
 pub struct NodeControl {
-    /// The loop's machine, for what does not wait for a look.
+    /// The reconciler's handle to the machine, for actions that do not wait for a reconcile pass.
     pub node: Arc<machine_node::Node>,
-    /// Units.
+    /// Queries and restarts systemd units.
     pub systemd: Systemd,
-    /// Orders given before.
+    /// Persistent store for configs, operations and etcd membership.
     pub ledger: Arc<Ledger>,
-    /// What the last look saw.
+    /// Provides the observations of the last reconcile pass.
     pub board: Arc<Board>,
-    /// Tells the loop that a unit was touched.
+    /// Wakes the reconciler after an action has changed the machine.
     pub wake: Wake,
 }
 
@@ -78,7 +80,7 @@ impl NodeControl {
                 name: name.to_owned(),
                 ..ServiceState::default()
             }),
-            Probe::Unreadable(why) => Err(format!("cannot read {name}: {why}")),
+            Probe::Unreadable(why) => Err(format!("cannot read the state of unit {name}: {why}")),
         }
     }
 }
@@ -104,14 +106,14 @@ impl Units for NodeControl {
             if !SERVICES.contains(&service.as_str()) {
                 let known = SERVICES.join(", ");
                 return Err(format!(
-                    "cannot restart {service}: the services here are {known}"
+                    "cannot restart {service}: the managed services are {known}"
                 ));
             }
             let entry = self.ledger.current();
             let node = entry.is_none_or(|entry| entry.bundle.config.role().has_node());
             if !node && OF_NODES.contains(&service.as_str()) {
                 return Err(format!(
-                    "cannot restart {service}: a machine of role etcd runs nothing of Kubernetes"
+                    "cannot restart {service}: a machine with role etcd runs no Kubernetes components"
                 ));
             }
             if service == ETCD {

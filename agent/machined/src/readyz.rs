@@ -1,6 +1,7 @@
-//! `machined readyz`: watches the API server beside it for keepalived, in a process of its own, so that
-//! the virtual IP follows readiness also while the agent is away. It says what it finds in a file that
-//! keepalived listens on: 0 is ready.
+//! `machined readyz`: checks the local kube-apiserver's readiness for keepalived.
+//!
+//! It runs as a separate process, so that the virtual IP follows readiness even while the agent is
+//! down. The result is written to a file that keepalived tracks, in which 0 means ready.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -13,7 +14,8 @@ use machine_node::paths::LEAVING;
 use machine_plan::render::{PKI, READYZ, UNREADY_FILE};
 use tokio::time::{Instant, timeout};
 
-/// What the unit's environment says: as its file does by now, for keepalived takes what is new without a restart.
+/// The settings of the readiness check. They are reread from the unit's environment file, because
+/// keepalived applies changes without a restart.
 #[derive(Debug, PartialEq, Eq)]
 struct Wish {
     server: SocketAddr,
@@ -21,7 +23,7 @@ struct Wish {
     patience: Duration,
 }
 
-/// Runs until it is ended, and with it keepalived.
+/// Checks kube-apiserver's readiness in a loop. If this process is stopped, keepalived stops too.
 pub async fn run() -> anyhow::Result<()> {
     let mut wish = Wish::read()?;
     let mut told = None;
@@ -36,7 +38,7 @@ pub async fn run() -> anyhow::Result<()> {
             (client, pace) = (None, Pace::new(new.patience));
             wish = new;
         }
-        // Only one that was ready a moment ago is suspected of hanging.
+        // The short hang timeout applies only to a server that was just ready.
         let doubt = match told {
             Some(true) => pace.doubt(&wish),
             _ => wish.patience,
@@ -55,43 +57,49 @@ pub async fn run() -> anyhow::Result<()> {
         if !std::mem::replace(&mut told_systemd, true) {
             states.push(sd_notify::NotifyState::Ready);
         }
-        // Outside systemd nobody listens, which is fine.
+        // The error is ignored, because there is no notification socket outside systemd.
         let _ = sd_notify::notify(&states);
         tokio::time::sleep(wish.interval).await;
     }
 }
 
-// In place, and in memory: keepalived hears the end of writing, and no power cut leaves anything of it.
+// The file is written in place, because keepalived reacts when it is closed. It is on a tmpfs, so a
+// power cut leaves nothing behind.
 fn tell(ready: bool) -> std::io::Result<()> {
     let mut file = std::fs::File::create(UNREADY_FILE)?;
     file.write_all(if ready { b"0" } else { b"1" })
 }
 
-/// What came of a question.
+/// The result of one request to kube-apiserver's `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Readiness {
-    /// It is ready.
     Ready,
-    /// It refuses strangers. It may be that it always does, or that it has just started: rules are read last, and until then nobody may
-    /// do anything.
+    /// The server forbids anonymous requests (HTTP 403). This may be permanent, or the server has
+    /// just started and denies everything until it has loaded its RBAC rules.
     Refuses,
-    /// It answers, and says that it is not.
+    /// The server responds that it is not ready.
     Unready,
-    /// It does not answer.
+    /// The server does not respond.
     Nothing,
 }
 
-/// Since when what an API server says is not yet believed: that it is not ready, of one that was, or that it refuses strangers, of one that
-/// was not. While etcd elects a leader each of them says that it is not ready, for a tenth of a second where the last one handed over: an address that moved for that would break every connection
-/// that goes by it, and find nobody who is better off.
+/// Delays a change of the reported readiness, and holds the time at which the pending change was
+/// first seen.
+///
+/// Two results are not trusted at once: "not ready" from a server that was ready, and "forbidden"
+/// from a server that was not. During an etcd leader election, every API server is briefly not
+/// ready (about 0.1 s after a handover). Moving the virtual IP then would break all its
+/// connections, and no other server would be any better.
 #[derive(Debug, Default)]
 struct Blip(Option<Instant>);
 
 impl Blip {
-    /// So many questions in a row: half a second, where they are 100 ms apart.
+    /// For how many check intervals a ready server must report "not ready" before it counts: 0.5 s
+    /// at an interval of 100 ms.
     const QUESTIONS: u32 = 5;
 
-    /// Who refuses strangers for so long has read its rules.
+    /// A server that forbids anonymous requests for this long is assumed to have loaded its RBAC
+    /// rules, and counts as ready.
     const RULES: Duration = Duration::from_secs(30);
 
     /// Whether the API server counts as ready.
@@ -111,18 +119,20 @@ impl Blip {
     }
 }
 
-/// How quick the API server is with its answers of late, here. A machine that is emulated, or has much
-/// to do, is given its own time.
+/// A decaying maximum of kube-apiserver's recent response times. It scales the hang timeout, so
+/// that an emulated or busy machine gets more time.
 struct Pace(Duration);
 
 impl Pace {
-    /// An answer that takes so many times the longest of late is not only slow.
+    /// A request that takes this many times the recent maximum response time is suspected of
+    /// hanging.
     const TIMES: u32 = 8;
 
-    /// What was long once counts less by this part with each answer after it.
+    /// With each response, the recorded maximum response time decays by one part in this many.
     const FADES: u32 = 16;
 
-    /// As slow as may be, until it is known better.
+    /// Starts with the slowest estimate that `check_timeout` allows, until response times have been
+    /// measured.
     fn new(patience: Duration) -> Self {
         Self(patience / Self::TIMES)
     }
@@ -131,15 +141,16 @@ impl Pace {
         self.0 = answer.max(self.0 - self.0 / Self::FADES);
     }
 
-    /// After what time it is asked whether it is there at all.
+    /// Returns how long to wait for `/readyz` before checking whether the server responds at all.
     fn doubt(&self, wish: &Wish) -> Duration {
         (self.0 * Self::TIMES).clamp(wish.interval * 2, wish.patience)
     }
 }
 
-/// One question, on the connection of the question before while that works. Readiness asks etcd as well and
-/// may be slow to tell; one that does not even say that it lives, twice in the time that it needs by far,
-/// hangs.
+/// Sends one `/readyz` request, reusing the previous connection while it works.
+///
+/// `/readyz` also checks etcd and may be slow. After `hang_timeout`, a liveness request is sent
+/// too. If that also takes longer than `hang_timeout`, the server counts as unreachable.
 async fn ready(
     wish: &Wish,
     kept: &mut Option<KubeClient>,
@@ -163,26 +174,27 @@ async fn ready(
         }
         Err(_) => None,
     };
-    // Who is not there refuses quickly, which says nothing of how quick it will be.
+    // A refused connection fails fast, which says nothing about the server's response time.
     if matches!(answer, Some(Ok(()) | Err(Error::Refused { .. }))) {
         pace.took(begun.elapsed());
     }
     match answer {
         Some(Ok(())) => Readiness::Ready,
-        // It serves, though not strangers. What is not ready yet is asked on the same connection again:
-        // another handshake each time is what a server that starts can least do with.
+        // 401 means that the server is serving, but not to anonymous clients. The connection to an
+        // unready server is kept, because repeated TLS handshakes would slow down its startup.
         Some(Err(Error::Refused { code: 401, .. })) => Readiness::Ready,
         Some(Err(Error::Refused { code: 403, .. })) => Readiness::Refuses,
         Some(Err(Error::Refused { .. })) => Readiness::Unready,
         _ => {
-            // The authority may be another by now.
+            // Reconnect next time, because the CA may have changed.
             *kept = None;
             Readiness::Nothing
         }
     }
 }
 
-/// Whether it answers at all, whatever it says: strangers may ask for this too, and etcd is not asked.
+/// Whether kube-apiserver responds at all, with any status. `/version` is open to anonymous clients
+/// and does not depend on etcd.
 async fn lives(client: &KubeClient, within: Duration) -> bool {
     let asked = timeout(within, client.check("/version")).await;
     matches!(asked, Ok(Ok(()) | Err(Error::Refused { .. })))
@@ -207,13 +219,13 @@ impl Wish {
             let value = lines.find(|(key, _)| *key == name);
             let value = value.map(|(_, value)| value.trim_matches('"').to_owned());
             let value = value.or_else(|| std::env::var(name).ok());
-            value.with_context(|| format!("{name} is not set"))
+            value.with_context(|| format!("environment variable {name} is not set"))
         };
         let milliseconds = |name: &str| -> anyhow::Result<Duration> {
             let text = said(name)?;
             let number = text
                 .parse()
-                .with_context(|| format!("{name} is {text:?}, no number"))?;
+                .with_context(|| format!("environment variable {name} is {text:?}, which is not a number"))?;
             Ok(Duration::from_millis(number))
         };
         let server = said("READYZ_SERVER")?;

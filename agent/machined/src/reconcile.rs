@@ -1,4 +1,5 @@
-//! Makes the machine what its config says: look, plan, act, look again.
+//! The reconcile loop, which makes the machine match its config: it observes, plans, acts and
+//! repeats.
 
 mod pace;
 
@@ -30,23 +31,23 @@ use crate::watch::Watch;
 use crate::watchdog::Watchdog;
 use pace::{SETTLED, processor, settled_for, waiting};
 
-/// The loop's parts.
+/// The reconcile loop, which makes the machine match its config.
 pub struct Reconciler {
-    /// What it acts on.
+    /// Observes the machine and executes the planned actions.
     pub node: Arc<Node>,
-    /// Where documents and orders come from.
+    /// Persistent store for configs and operations.
     pub ledger: Arc<Ledger>,
-    /// Where it says what it sees.
+    /// Receives the status, conditions and events of each reconcile pass.
     pub board: Arc<Board>,
-    /// What cuts its waits short.
+    /// Ends the pause between passes early.
     pub wake: Wake,
-    /// Told of every look, so that a hung loop is noticed.
+    /// Receives a heartbeat on every pass, so that a hung loop is detected.
     pub watchdog: Watchdog,
-    /// What it remembers of what was wrong.
+    /// Detects problems, such as crash loops, and reports them as conditions.
     pub watch: Watch,
-    /// What programs run with where they refuse what is new.
+    /// Reverts extra settings that make a component crash.
     pub fallback: Fallback,
-    /// Which minors the machine keeps to.
+    /// Pins the machine's Kubernetes and etcd minor versions.
     pub minors: Minors,
 }
 
@@ -97,7 +98,7 @@ impl Reconciler {
             history.passes += 1;
             let Some(secrets) = &entry.bundle.secrets else {
                 // Enrolment and apply refuse a config without secrets, but a ledger written by hand may hold one.
-                self.wait_with(Kind::SecretsMissing, "the document in force has no secrets")
+                self.wait_with(Kind::SecretsMissing, "the active config has no secrets")
                     .await;
                 continue;
             };
@@ -199,7 +200,7 @@ impl Reconciler {
         Some(Duration::from_millis(milliseconds + 1))
     }
 
-    /// Whether it was woken.
+    /// Sleeps for `pause` or until the reconciler is woken. Returns whether it was woken.
     async fn rest(&self, pause: Duration) -> bool {
         tokio::select! {
             () = tokio::time::sleep(pause) => false,
@@ -220,8 +221,8 @@ impl Reconciler {
         (plan(&desired, &observed, now), observed, desired)
     }
 
-    // The same document and facts make the same wish: rendering it anew at every
-    // look would cost more than the look.
+    // The same config and facts yield the same desired state, so it is cached. Rendering it on
+    // every pass would cost more than the rest of the pass.
     fn desired(
         &self,
         entry: &Entry,
@@ -229,7 +230,8 @@ impl Reconciler {
         facts: &HostFacts,
         known: &mut Option<(DesiredInputs, Arc<Desired>)>,
     ) -> Arc<Desired> {
-        // One that cannot be read is said by the look, and nothing is begun without it.
+        // An unreadable membership record is reported by the observation, and etcd is not started
+        // without it.
         let joined = self.ledger.membership().ok().flatten();
         let number = entry.generation.number;
         let from = DesiredInputs {
@@ -265,16 +267,16 @@ impl Reconciler {
         desired
     }
 
-    // Counted from the order to bootstrap, so that a new agent or a new boot
-    // never prolongs a token's life.
+    // The lifetime is counted from the bootstrap request, so that restarting the agent or rebooting
+    // never extends it.
     fn token_expires(&self) -> Option<SystemTime> {
         let order = self.ledger.bootstrap_order().ok().flatten()?;
         let ordered = UNIX_EPOCH + Duration::from_millis(u64::try_from(order.ordered_ms).ok()?);
         Some(ordered + TOKEN_LIFETIME).filter(|end| *end > SystemTime::now())
     }
 
-    // Stages that act do not depend on each other (a stage is held until its
-    // needs are settled), so they act at once; within a stage order matters.
+    // Stages with actions run concurrently: they are independent, because a stage is held until its
+    // dependencies are settled. Within a stage, actions run in order.
     async fn act(&self, entry: &Entry, plan: &Plan, before: &[StageStatus]) -> Vec<StageOutcome> {
         let acting = plan
             .stages
@@ -296,12 +298,13 @@ impl Reconciler {
         let mut changed = false;
         for action in actions {
             if let Err(e) = self.node.execute(entry, action).await {
-                // By a person, since this was planned: the loop has been woken.
+                // A user cancelled the operation after it was planned. The loop has already been
+                // woken.
                 if let NodeError::CalledOff = e {
                     break;
                 }
                 let failure = e.to_string();
-                // What fails again as it did is no news.
+                // Emit no event if the stage failed with the same error in the previous pass.
                 let same = |s: &StageStatus| s.name == stage.word() && s.message == failure;
                 if !before
                     .iter()
@@ -335,13 +338,13 @@ impl Reconciler {
             Ok(over) => {
                 for number in over {
                     let back = self.ledger.current().map_or(0, |e| e.generation.number);
-                    let message = format!("not confirmed in time: back to generation {back}");
+                    let message = format!("the config was not confirmed in time: reverted to generation {back}");
                     self.board
                         .emit("config", format!("generation {number}"), message);
                 }
             }
-            // The ledger remembers, and the look says so.
-            Err(error) => tracing::warn!("cannot mark what was not confirmed: {error}"),
+            // The ledger records the write failure itself, and the reconcile pass reports it.
+            Err(error) => tracing::warn!("cannot mark an unconfirmed config as reverted in the ledger: {error}"),
         }
     }
 
@@ -380,7 +383,7 @@ impl Reconciler {
     }
 }
 
-/// What came of it, unless the time was up before.
+/// Awaits `work`, with a timeout if `time` is set. Returns `None` on timeout.
 async fn within<T>(time: Option<Duration>, work: impl Future<Output = T>) -> Option<T> {
     match time {
         Some(time) => tokio::time::timeout(time, work).await.ok(),
@@ -413,7 +416,7 @@ fn stages(plan: &Plan, outcomes: &[StageOutcome]) -> Vec<StageStatus> {
             (Verdict::Blocked { reason, .. }, _) => {
                 (StageVerdict::Blocked, with_next_step(reason, &next_step))
             }
-            (Verdict::Held { by }, _) => (StageVerdict::Held, format!("waits for {}", by.word())),
+            (Verdict::Held { by }, _) => (StageVerdict::Held, format!("waiting for stage {}", by.word())),
         };
         StageStatus {
             name: stage.word(),

@@ -1,5 +1,8 @@
-//! A control plane's part in a rollout: it keeps the release, follows the record, and leads where that names it or nobody else does. This
-//! is beside the reconciler, which it must not hold up: all that it has a machine do, this one too, is an order by the machine API.
+//! A control plane's part in a cluster-wide rollout: it caches the release, watches the rollout
+//! record, and leads the rollout if the record names it or the leader has stopped responding.
+//!
+//! This task runs beside the reconciler and must not block it. It changes machines, including this
+//! one, only through the machine API.
 
 mod lead;
 pub mod orders;
@@ -22,37 +25,42 @@ use crate::wake::Wake;
 use lead::Term;
 use trust::RecordVerifier;
 
-/// Between two looks: while machines go over, while a rollout waits, and without one.
+/// How often to poll the rollout record while machines are being upgraded.
 const BUSY: Duration = Duration::from_secs(5);
+/// How often to poll the rollout record while the rollout is open but waiting.
 const OPEN: Duration = Duration::from_secs(15);
+/// How often to poll the rollout record while no rollout is open.
 const NONE: Duration = Duration::from_secs(30);
 
-/// Shared by the API and the task that follows the record.
+/// Starts, controls and drives rollouts. Shared by the API handlers and the task that watches the
+/// rollout record.
 #[derive(Clone)]
 pub struct Rollouts {
     ledger: Arc<Ledger>,
     board: Arc<Board>,
     kube: Arc<Kube>,
-    /// The release.
+    /// This control plane's cached copy of the rollout's release.
     pub kept: Kept,
     wake: Wake,
-    /// Whether the last record that was read is not acted on, because it has no valid seal.
+    /// Whether the last rollout record that was read is being ignored, because it has no valid
+    /// seal.
     untrusted: Arc<AtomicBool>,
 }
 
-/// What that task remembers. Nothing of it is needed by the next run.
+/// The in-memory state of the task that watches the rollout record. None of it has to survive a
+/// restart.
 #[derive(Default)]
 struct Memory {
     follower: Follower,
     verifier: RecordVerifier,
     term: Option<Term>,
     fetching: JoinSet<Result<(), String>>,
-    /// Why the last try to get the release failed.
+    /// The error of the last attempt to fetch the release from another control plane.
     unfetched: Option<String>,
 }
 
 impl Rollouts {
-    /// Nothing is asked yet.
+    /// Creates the controller without contacting the cluster.
     pub fn new(ledger: Arc<Ledger>, board: Arc<Board>, kept: Kept) -> Self {
         Self {
             ledger,
@@ -64,7 +72,8 @@ impl Rollouts {
         }
     }
 
-    /// Runs until the task is dropped.
+    /// Polls the rollout record, and leads the rollout when necessary. Does nothing on a worker.
+    /// Never returns.
     pub async fn follow(self) {
         let (began, mut memory, mut told) = (Instant::now(), Memory::default(), String::new());
         loop {
@@ -77,7 +86,8 @@ impl Rollouts {
                     .await
                     .err()
                     .unwrap_or_default();
-                // Without an API server nobody knows of a rollout, and the stages say why there is none.
+                // Log failures only during a known rollout. Otherwise the cause is a missing API
+                // server, which the stages already report.
                 if failure != told
                     && !failure.is_empty()
                     && self.board.rollout().is_some_and(|last| last.is_open())
@@ -116,7 +126,8 @@ impl Rollouts {
         now: Duration,
     ) -> Result<(), String> {
         let (client, name) = (self.client(entry)?, entry.bundle.config.hostname().as_str());
-        // Before the record is read: an order's release is here before its record is there.
+        // Lock the cache before reading the record, because a new rollout stores its release before
+        // it writes its record.
         let changing = self.kept.change();
         let stored = record::read(&client).await.map_err(|e| e.to_string())?;
         let trusted = memory
@@ -167,7 +178,7 @@ impl Rollouts {
                     self.board.emit(
                         "upgrade",
                         "rollout",
-                        format!("{name} leads it now, for {gone} is silent"),
+                        format!("{name} took over as rollout leader, because {gone} stopped responding"),
                     );
                     self.wake.wake();
                 })
@@ -175,13 +186,13 @@ impl Rollouts {
             Ok(())
         };
         match written {
-            // By a person, or by another that leads now: the next look sees it.
+            // A user or a new leader changed the record. The next pass reads the change.
             Err(RecordError::Changed) => Ok(()),
             written => written.map_err(|e| e.to_string()),
         }
     }
 
-    /// Has it fetched while it is needed, and forgets it afterwards.
+    /// Fetches the release in the background while a rollout needs it, and deletes it afterwards.
     fn keep_release(
         &self,
         entry: &Arc<Entry>,
@@ -202,14 +213,14 @@ impl Rollouts {
             (None, changing) => {
                 memory.fetching.abort_all();
                 if let Some(Err(error)) = changing.map(|changing| changing.forget()) {
-                    tracing::warn!("cannot remove the release of the last rollout: {error}");
+                    tracing::warn!("cannot remove the cached release of the last rollout: {error}");
                 }
             }
         }
     }
 }
 
-/// From the first other control plane that has it.
+/// Downloads the rollout's release from the first other control plane that has it.
 async fn fetch(entry: Arc<Entry>, rollout: Rollout, changing: Changing) -> Result<(), String> {
     let (machines, own) = (
         Machines::new(&entry)?,
@@ -223,11 +234,11 @@ async fn fetch(entry: Arc<Entry>, rollout: Rollout, changing: Changing) -> Resul
     {
         match machines.fetch(other, &rollout.digest, &changing).await {
             Ok(()) => return Ok(()),
-            Err(why) => whys.push(format!("; from {}: {why}", other.name)),
+            Err(why) => whys.push(format!("; cannot fetch the release from {}: {why}", other.name)),
         }
     }
     Err(format!(
-        "machinectl rollout start with the same file brings it again{}",
+        "run machinectl rollout start with the same file to upload the release again{}",
         whys.concat()
     ))
 }

@@ -1,5 +1,5 @@
-//! What the machine says of itself: the last look's plan, conditions, and a
-//! bounded ring of numbered events.
+//! The status board, which holds the machine's in-memory status: the result of the last reconcile
+//! pass, the active conditions and a ring buffer of numbered events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,20 +13,21 @@ use machine_plan::rollout::Rollout;
 use machine_plan::verdict::Plan;
 use tokio::sync::{broadcast, watch};
 
-/// Events kept for replay.
+/// How many recent events are kept for clients to replay.
 const KEPT: usize = 512;
 
-/// A stage as shown.
+/// The status of one reconcile stage, as the API reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StageStatus {
-    /// Its word.
+    /// The stage's stable identifier, such as "kubelet".
     pub name: &'static str,
     pub verdict: StageVerdict,
-    /// Why, and what to do.
+    /// The reason for the verdict, followed by the suggested next step.
     pub message: String,
-    /// What a blocked one waits for, as a word; empty for others.
+    /// A stable identifier of what a blocked stage is waiting for. Empty if the stage is not
+    /// blocked.
     pub cause: &'static str,
-    /// What would help, where that is known: `message` ends with it.
+    /// The suggested action for the operator, if there is one. `message` ends with this text.
     pub next_step: String,
     /// The kind of I/O error, if a file operation made the stage fail.
     pub io_error: Option<std::io::ErrorKind>,
@@ -34,56 +35,58 @@ pub struct StageStatus {
     pub unapplied_object: Option<String>,
 }
 
-/// The whole of it, as of the last look.
+/// The machine's status as of the last reconcile pass.
 #[derive(Debug, Clone, Default)]
 pub struct Status {
-    /// Generation in force; 0 in maintenance.
+    /// The generation of the active config, or 0 in maintenance mode.
     pub generation: u64,
     /// Whether every stage is settled.
     pub settled: bool,
-    /// In the order of work.
+    /// The status of each stage, in the order of execution.
     pub stages: Vec<StageStatus>,
-    /// The node's Ready condition.
+    /// Whether the machine's Kubernetes Node is Ready.
     pub node_ready: bool,
-    /// Looks since the agent started.
+    /// The number of reconcile passes since the agent started.
     pub looks: u64,
 }
 
 impl Status {
-    /// The worst that became of a stage.
+    /// Returns the worst verdict of any stage.
     fn outcome(&self) -> &'static str {
         let verdicts = self.stages.iter().map(|stage| stage.verdict);
         verdicts.max().unwrap_or_default().as_str()
     }
 }
 
-/// The intermediates of the last look. They redact secrets when they are shown.
+/// The observed state, desired state and plan of one reconcile pass. Secrets are redacted when
+/// these are displayed.
 #[derive(Debug)]
 pub struct Intermediates {
-    /// What was seen.
+    /// The state in which the pass found the machine.
     pub observed: Observed,
-    /// What should be.
+    /// The state that the config requires.
     pub desired: Arc<Desired>,
-    /// One verdict per stage.
+    /// The planner's verdict for each stage.
     pub plan: Plan,
 }
 
-/// One event.
+/// An entry in the machine's event log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// From 1 at each start of the agent.
+    /// The event's sequence number. It restarts at 1 when the agent restarts.
     pub number: u64,
-    /// Milliseconds since the epoch.
+    /// When the event occurred, in Unix milliseconds.
     pub time_ms: i64,
-    /// "config", "stage", "action", "order", "condition", "audit", "hardware", "install" or "upgrade".
+    /// The event's category: "config", "stage", "action", "order", "condition", "audit",
+    /// "hardware", "install" or "upgrade".
     pub kind: &'static str,
-    /// What it is about.
+    /// The subject of the event, such as a unit or a config generation.
     pub object: String,
-    /// What happened.
     pub message: String,
 }
 
-/// Where status and events are put up for all to read.
+/// Shared in-memory store for the machine's status, conditions and events. The agent's tasks
+/// publish to it, and the API reads from it.
 pub struct Board {
     status: watch::Sender<Status>,
     outcomes: Mutex<BTreeMap<&'static str, u64>>,
@@ -99,7 +102,7 @@ pub struct Board {
 struct Ring {
     events: VecDeque<Event>,
     last: u64,
-    /// How many of each kind there were.
+    /// The number of events of each kind since the agent started.
     counts: BTreeMap<&'static str, u64>,
 }
 
@@ -119,7 +122,7 @@ impl Default for Board {
 }
 
 impl Board {
-    /// One that also tells whoever stands before the machine.
+    /// Creates a board that also prints new and resolved conditions on the machine's console.
     pub fn with_console(console: fn(&str)) -> Self {
         Self {
             console,
@@ -127,14 +130,13 @@ impl Board {
         }
     }
 
-    /// Everything that is wrong, by source.
+    /// Returns all active conditions, ordered by their source.
     pub fn conditions(&self) -> Vec<Condition> {
         lock(&self.conditions).values().flatten().cloned().collect()
     }
 
-    /// Puts up all that a source finds wrong now. What is new and what is over
-    /// becomes an event and a word on the console, each once; a text that only
-    /// reads differently is neither.
+    /// Replaces the conditions that `source` reports. Each new or resolved condition produces one
+    /// event and one console line; a change of the message alone produces neither.
     pub fn set_conditions(&self, source: Source, mut found: Vec<Condition>) {
         let mut all = lock(&self.conditions);
         let before = all.remove(&source).unwrap_or_default();
@@ -157,45 +159,46 @@ impl Board {
             self.emit(
                 "condition",
                 &old.object,
-                format!("{}: over", old.kind.word()),
+                format!("{}: resolved", old.kind.word()),
             );
         }
         all.insert(source, found);
     }
 
-    /// How many events of each kind there were.
+    /// Returns the number of events of each kind since the agent started.
     pub fn counted(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.ring).counts.clone()
     }
 
-    /// The last look's status.
+    /// Returns the status from the last reconcile pass.
     pub fn status(&self) -> Status {
         self.status.borrow().clone()
     }
 
-    /// How many looks ended with each of a stage's verdicts as the worst.
+    /// Returns the number of reconcile passes since the agent started, grouped by the worst stage
+    /// verdict of each pass.
     pub fn outcomes(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.outcomes).clone()
     }
 
-    /// Puts up a look's result.
+    /// Publishes the result of a reconcile pass.
     pub fn publish(&self, status: Status, intermediates: Intermediates) {
         *lock(&self.outcomes).entry(status.outcome()).or_default() += 1;
         *lock(&self.intermediates) = Some(Arc::new(intermediates));
         self.status.send_replace(status);
     }
 
-    /// The last look's intermediates; none before the first.
+    /// Returns the data of the last reconcile pass, or `None` before the first pass.
     pub fn intermediates(&self) -> Option<Arc<Intermediates>> {
         lock(&self.intermediates).clone()
     }
 
-    /// The cluster's last rollout, as this control plane has last read it.
+    /// Returns the cluster's most recent rollout, as last read by this control plane.
     pub fn rollout(&self) -> Option<Arc<Rollout>> {
         lock(&self.rollout).clone()
     }
 
-    /// Puts that up.
+    /// Publishes the state of the cluster's most recent rollout.
     pub fn set_rollout(&self, rollout: Option<Rollout>) {
         *lock(&self.rollout) = rollout.map(Arc::new);
     }
@@ -223,13 +226,14 @@ impl Board {
         if ring.events.len() > KEPT {
             ring.events.pop_front();
         }
-        // Nobody listening is fine. Sent under the lock, so that a subscriber
-        // who copied the ring misses nothing and sees nothing twice.
+        // Having no subscribers is fine. The event is sent under the lock, so that a subscriber
+        // that has copied the buffer neither misses nor repeats an event.
         let _ = self.live.send(event);
         ring.last
     }
 
-    /// Kept events from a number on, and those still to come.
+    /// Returns the buffered events from sequence number `number` on, and a receiver for future
+    /// events.
     pub fn events_from(&self, number: u64) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let ring = lock(&self.ring);
         let kept = ring
@@ -241,13 +245,14 @@ impl Board {
         (kept, self.live.subscribe())
     }
 
-    /// The newest event's number.
+    /// Returns the sequence number of the newest event.
     pub fn last_event(&self) -> u64 {
         lock(&self.ring).last
     }
 }
 
-/// An event as a line that says by itself what it is about: who reads logs sees no fields.
+/// Formats an event as a log line that names its object, because log viewers do not show structured
+/// fields.
 fn logged(kind: &str, object: &str, message: &str) -> String {
     match kind {
         "stage" => format!("stage {object}: {message}"),

@@ -1,4 +1,5 @@
-//! What wakes the loop. Triggers never act.
+//! Background watchers that wake the reconciler when something changes. They never change the
+//! machine themselves.
 
 mod poll;
 
@@ -14,27 +15,31 @@ use machine_node::ledger::{Entry, Ledger};
 use crate::wake::Wake;
 pub use poll::poll;
 
-/// Between tries to listen to a bus that went away.
+/// The delay before reconnecting to D-Bus.
 const BUS_RETRY: Duration = Duration::from_secs(2);
 
-/// Between tries to listen to an API server that does not answer, and after one that ended the watch, as it does
-/// every few minutes, and when it ends itself.
+/// The delay before retrying a watch when the Kubernetes API server is unreachable.
 const CONNECT_RETRY: Duration = Duration::from_secs(5);
+/// The delay before restarting a watch that the API server has closed, which it does every few
+/// minutes and at shutdown.
 const WATCH_RETRY: Duration = Duration::from_secs(1);
 
-/// Kubelets that ask for a serving certificate. Only control planes decide on that.
+/// Wakes the reconciler when a kubelet requests a serving certificate. Active only on control
+/// planes, which approve these requests.
 pub async fn watch_serving(node: Arc<Node>, ledger: Arc<Ledger>, wake: Wake) {
     let begin = async |entry: &Entry| node.serving(entry).await;
     follow(&ledger, &wake, Role::is_control_plane, begin).await;
 }
 
-/// Nodes that come, go or change: their pods' ways, and this one's readiness.
+/// Wakes the reconciler when a Node is added, removed or changed, which affects the routes to pods
+/// and this node's readiness.
 pub async fn watch_nodes(node: Arc<Node>, ledger: Arc<Ledger>, wake: Wake) {
     let begin = async |entry: &Entry| node.changes(entry).await;
     follow(&ledger, &wake, Role::has_node, begin).await;
 }
 
-/// Watches what machines of some roles have to do with, again and again.
+/// Keeps a Kubernetes watch open while the machine's role matches `applies_to`, and wakes the
+/// reconciler on each change.
 async fn follow<News: Stream<Item = ()>>(
     ledger: &Ledger,
     wake: &Wake,
@@ -56,8 +61,8 @@ async fn follow<News: Stream<Item = ()>>(
                 wake.wake();
             }
         } else if served {
-            // A settled machine would not look for minutes. For as long as the API is away the loop's own looks
-            // say so.
+            // The API server has just become unreachable. Wake the reconciler once, because a
+            // settled machine would not notice for minutes; its passes then report the outage.
             wake.wake();
         }
         served = serves;
@@ -65,15 +70,16 @@ async fn follow<News: Stream<Item = ()>>(
     }
 }
 
-/// Units whose job has ended, and those that failed.
+/// Wakes the reconciler when a systemd unit finishes a job or fails.
 pub async fn watch_units(systemd: Systemd, wake: Wake) {
     loop {
         if let Ok(changes) = systemd.changes().await {
-            // It may have been away: a look says that it is back.
+            // D-Bus may have been down. A reconcile pass clears that condition.
             wake.wake();
             let mut changes = std::pin::pin!(changes);
             while let Some(unit) = changes.next().await {
-                // Pods come and go as scopes, slices and mounts; a volume goes with its disk.
+                // Ignore the scopes, slices and mounts of pods. Other mounts matter, because a data
+                // volume disappears with its disk.
                 let of_pods = ["var-lib-kubelet-", "run-"]
                     .iter()
                     .any(|at| unit.starts_with(at));
@@ -83,7 +89,7 @@ pub async fn watch_units(systemd: Systemd, wake: Wake) {
             }
             wake.wake();
         }
-        // The bus went away: the loop's own looks say so; try again calmly.
+        // D-Bus is unavailable. The reconciler reports that; retry after a delay.
         tokio::time::sleep(BUS_RETRY).await;
     }
 }

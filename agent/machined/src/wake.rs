@@ -1,20 +1,20 @@
-//! What has the loop look before it would by itself.
+//! The signal that makes the reconciler start its next pass early.
 
 use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-/// Wakes the loop. Any number of wakes before a look are one.
+/// A handle for waking the reconciler. Several wake-ups before a pass count as one.
 #[derive(Clone, Default)]
 pub struct Wake(Arc<Notify>);
 
 impl Wake {
-    /// Asks for a look soon.
+    /// Requests a reconcile pass as soon as possible.
     pub fn wake(&self) {
         self.0.notify_one();
     }
 
-    /// Waits until somebody asks.
+    /// Waits until [`Self::wake`] is called.
     pub async fn woken(&self) {
         self.0.notified().await;
     }

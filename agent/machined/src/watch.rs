@@ -1,4 +1,5 @@
-//! What has to be remembered between looks to say what is wrong.
+//! Detects problems on the machine and reports them as conditions. Keeps the state that this needs
+//! between reconcile passes, such as restart counts.
 
 mod crashes;
 mod devices;
@@ -30,20 +31,22 @@ use look::{ETCD_SILENCE, Look, of};
 pub use look::{Looping, short_of};
 use quote::quoted;
 
-/// A unit that stays up for this long is well: systemd starts them again after a second.
+/// A crash-looping unit has recovered once it stays up for this long. systemd restarts a unit after
+/// one second.
 const UNIT_CALM: Duration = Duration::from_secs(60);
 
-/// A container that does: kubelet waits up to five minutes.
+/// A crash-looping static pod has recovered once it stays up for this long. kubelet's restart
+/// backoff is up to five minutes.
 const POD_CALM: Duration = Duration::from_secs(330);
 
-/// A machine with something wrong is looked at this often, so that what is over
-/// is said to be over.
+/// The maximum pause between reconcile passes while a condition is active, so that the condition is
+/// cleared soon after the problem ends.
 const WRONG: Duration = Duration::from_secs(10);
 
-/// How long a quotation of a unit's log is good for.
+/// How long the excerpt of a crashing unit's log is cached.
 const QUOTE: Duration = Duration::from_secs(30);
 
-/// The memory.
+/// Detects problems such as crash loops across reconcile passes, and reports them as conditions.
 pub struct Watch {
     journal: Journal,
     raised: Option<Raised>,
@@ -57,7 +60,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// `raised`: what was done to the clock at the start.
+    /// Creates the monitor. `clock_adjustment` is the change that the agent made to the clock at
+    /// startup, if any.
     pub fn new(journal: Journal, raised: Option<Raised>) -> Self {
         Self {
             journal,
@@ -72,7 +76,8 @@ impl Watch {
         }
     }
 
-    /// Puts up what a look found wrong, and what is known already; returns who ends again and again.
+    /// Publishes the conditions found in a reconcile pass, together with the `known` ones. Returns
+    /// the units and static pods that are in a crash loop.
     pub async fn tell(
         &mut self,
         board: &Board,
@@ -110,7 +115,8 @@ impl Watch {
         loops
     }
 
-    /// The longest pause until the next look.
+    /// Returns the longest that the reconciler may pause before the conditions must be checked
+    /// again, if there is a limit.
     pub fn pause(&self, conditions: &[Condition]) -> Option<Duration> {
         let waits = self.etcd_silent.map(|since| {
             let left = ETCD_SILENCE.saturating_sub(since.elapsed());
@@ -125,7 +131,8 @@ impl Watch {
         let (mut loops, mut pods) = (Vec::new(), Vec::new());
         for (name, probe) in &observed.host.units {
             let Probe::Seen(unit) = probe else { continue };
-            // While it starts again, its last result is not its last end's.
+            // While a unit is restarting, its result no longer describes its last exit, so remember
+            // the last failure.
             if unit.result != "success" {
                 let end = format!("{} (status {})", unit.result, unit.exit_status);
                 self.ends.insert(name.clone(), end);
@@ -152,7 +159,8 @@ impl Watch {
             }
         }
         for (name, restarts) in &observed.kube.static_pods {
-            // Clients of the API server end where none answers: that is its story.
+            // The controllers crash whenever the API server is down. That is reported as the API
+            // server's problem.
             if observed.kube.api_server != Probe::Seen(())
                 && CONTROLLERS.iter().any(|(own, _)| own == name)
             {
@@ -180,7 +188,7 @@ impl Watch {
         loops
     }
 
-    // Their word counts once they were started with this config.
+    // A unit's result counts only once the unit has run with the current config.
     async fn refused(&self, entry: &Entry, observed: &Observed) -> Vec<KernelRefusal> {
         let told = |unit| {
             let seen = observed.host.units.get(unit).and_then(Probe::seen);
@@ -204,7 +212,8 @@ impl Watch {
         found
     }
 
-    // Reading a log is a process, so it is read only where it has something to say.
+    // Reading the journal spawns a process, so it is read only if the unit failed or a setting is
+    // missing.
     async fn said(&self, unit: &str, failed: bool, complete: bool) -> UnitLog {
         let log = if failed || !complete {
             self.journal.last(unit).await
@@ -214,7 +223,8 @@ impl Watch {
         UnitLog { failed, log }
     }
 
-    // Reading a log is a process; a loop's last lines are much the same each time.
+    // Reading the journal spawns a process, and a crash loop logs much the same lines each time, so
+    // the excerpt is cached.
     async fn quote(&mut self, unit: &str) -> Vec<String> {
         let fresh =
             |(at, quote): &&(Instant, Vec<String>)| at.elapsed() < QUOTE && !quote.is_empty();
@@ -227,7 +237,8 @@ impl Watch {
         quote
     }
 
-    // A pod's silence counts while kubelet runs: without it etcd's absence is kubelet's.
+    // Returns how long etcd has been down. For a static pod, this counts only while kubelet is
+    // running; otherwise the problem is kubelet's.
     fn etcd_silent(&mut self, desired: &Desired, observed: &Observed) -> Option<Duration> {
         let unit = observed
             .host

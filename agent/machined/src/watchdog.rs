@@ -1,22 +1,23 @@
-//! Tells systemd's watchdog that this agent lives: that its one thread turns,
-//! and that the loop, where there is one, has looked not long ago.
+//! Feeds systemd's watchdog while the agent is alive: its single thread is responsive, and the
+//! reconciler, once started, has begun a pass recently.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How often; the unit's WatchdogSec is several times this.
+/// How often to notify systemd's watchdog. The unit's `WatchdogSec` is several times this.
 const FEED: Duration = Duration::from_secs(30);
 
-/// The longest a look, with all that it does, and the pause after it may take.
-/// A restart of a unit may take three minutes, the pause five.
+/// The longest that a reconcile pass, including its actions and the pause after it, may take before
+/// the agent counts as hung. A unit restart may take three minutes, and the pause five.
 const LOOK: Duration = Duration::from_secs(1200);
 
-/// The last sign of the loop; `None` until it begins.
+/// Detects a hung reconciler. Holds the time of its last heartbeat, which is `None` until the
+/// reconciler starts.
 #[derive(Clone, Default)]
 pub struct Watchdog(Arc<Mutex<Option<Instant>>>);
 
 impl Watchdog {
-    /// A look begins.
+    /// Records that a reconcile pass is starting.
     pub fn sign(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
@@ -26,14 +27,15 @@ impl Watchdog {
         last.is_none_or(|last| now.saturating_duration_since(last) < LOOK)
     }
 
-    /// Feeds for as long as the task lives and all is well.
+    /// Notifies systemd's watchdog periodically, as long as the reconciler is not hung. Never
+    /// returns.
     pub async fn feed(self) {
         loop {
             if self.content(Instant::now()) {
-                // Outside systemd nobody listens, which is fine.
+                // The error is ignored, because there is no notification socket outside systemd.
                 drop(sd_notify::notify(&[sd_notify::NotifyState::Watchdog]));
             } else {
-                tracing::error!("the loop has not looked for {} s", LOOK.as_secs());
+                tracing::error!("the reconciler appears hung: it has not started a pass for {} s", LOOK.as_secs());
             }
             tokio::time::sleep(FEED).await;
         }

@@ -1,4 +1,4 @@
-//! `apply-config`.
+//! Command-line arguments of `machinectl apply-config`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub enum Mode {
     Try,
 }
 
-/// `apply-config`.
+/// Arguments of `machinectl apply-config`.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
     /// Machine config file. May be repeated: each config is sent to the machine with that hostname.

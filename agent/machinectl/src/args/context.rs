@@ -1,4 +1,4 @@
-//! `context …`.
+//! Command-line arguments of `machinectl context`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use super::Output;
 use crate::time::lifetime;
 
-/// What a client may do, from least to most.
+/// A client's role in the machine API, from least to most privileged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum ClientRole {
     /// Read-only access.
@@ -21,12 +21,12 @@ pub enum ClientRole {
 }
 
 impl ClientRole {
-    /// As a certificate says it.
+    /// Returns the X.509 organization that grants this role, such as `machined:admin`.
     pub fn organization(self) -> String {
         format!("machined:{}", self.word())
     }
 
-    /// As people say it.
+    /// Returns the role's name, as used on the command line.
     pub fn word(self) -> &'static str {
         match self {
             Self::Reader => "reader",
@@ -35,7 +35,7 @@ impl ClientRole {
         }
     }
 
-    /// The most that a certificate's organizations allow.
+    /// Returns the most privileged role that a certificate's organizations grant.
     pub fn of(organizations: &[String]) -> Option<Self> {
         [Self::Admin, Self::Operator, Self::Reader]
             .into_iter()
@@ -43,7 +43,7 @@ impl ClientRole {
     }
 }
 
-/// `context …`.
+/// Subcommands of `machinectl context`.
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
     /// List contexts.
@@ -77,7 +77,7 @@ pub enum ContextCommand {
     },
 }
 
-/// `context add`.
+/// Arguments of `machinectl context add`.
 #[derive(Debug, Args)]
 pub struct AddContextArgs {
     /// Context name.

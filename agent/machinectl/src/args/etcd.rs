@@ -1,4 +1,4 @@
-//! `etcd …`.
+//! Command-line arguments of `machinectl etcd`.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use super::Output;
 
-/// `etcd …`.
+/// Subcommands of `machinectl etcd`.
 #[derive(Debug, Subcommand)]
 pub enum EtcdCommand {
     /// List the etcd members, as a voting member reports them.
@@ -65,7 +65,7 @@ pub enum EtcdCommand {
     Recover(RecoverArgs),
 }
 
-/// What to do with alarms.
+/// The action that `machinectl etcd alarms` performs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AlarmsVerb {
     /// List the alarms.
@@ -75,10 +75,10 @@ pub enum AlarmsVerb {
     Disarm,
 }
 
-/// `etcd alarms`.
+/// Arguments of `machinectl etcd alarms`.
 #[derive(Debug, Args)]
 pub struct AlarmsArgs {
-    /// What to do.
+    /// Whether to list or disarm the alarms.
     #[arg(value_name = "VERB", default_value = "list")]
     pub verb: AlarmsVerb,
     /// Disarm the alarms even if their cause remains.
@@ -89,7 +89,7 @@ pub struct AlarmsArgs {
     pub output: Output,
 }
 
-/// `etcd snapshot`.
+/// Arguments of `machinectl etcd snapshot`.
 #[derive(Debug, Args)]
 pub struct SnapshotArgs {
     /// Output file.
@@ -100,11 +100,11 @@ pub struct SnapshotArgs {
     pub force: bool,
 }
 
-/// `etcd backups`.
+/// Arguments of `machinectl etcd backups`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BackupsArgs {
-    /// What to do; without it they are listed.
+    /// The subcommand to run. Without one, the backups are listed.
     #[command(subcommand)]
     pub command: Option<BackupsCommand>,
     /// Output format.
@@ -112,7 +112,7 @@ pub struct BackupsArgs {
     pub output: Output,
 }
 
-/// `etcd backups …`.
+/// Subcommands of `machinectl etcd backups`.
 #[derive(Debug, Subcommand)]
 pub enum BackupsCommand {
     /// Download a backup to a file, and verify it. The backup contains all Secrets.
@@ -129,7 +129,7 @@ pub enum BackupsCommand {
     },
 }
 
-/// `etcd recover`.
+/// Arguments of `machinectl etcd recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// Restore this snapshot file, or the backup with this name in `etcd backups`.

@@ -1,4 +1,4 @@
-//! What people type, for each command: `--help` and the manual pages end with it.
+//! Example invocations of each command, shown at the end of `--help` and of the man pages.
 
 use std::ffi::OsString;
 
@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory, FromArgMatches};
 
 use super::Cli;
 
-/// A command's words, and lines that are typed as they stand.
+/// A subcommand path, such as `config get`, and its example command lines.
 type Examples = (&'static str, &'static [&'static str]);
 
 #[rustfmt::skip]
@@ -118,19 +118,19 @@ const ALL: &[Examples] = &[
     ("version", &["machinectl version", "machinectl version -n cp1"]),
 ];
 
-/// The command line with the examples of each command below its help.
+/// Returns the clap definition of the CLI, with examples appended to each command's help.
 pub fn command() -> Command {
     told(Cli::command(), "")
 }
 
-/// What was typed, by which `--help` has the examples.
+/// Parses the command line, using the definition whose `--help` includes the examples.
 pub fn parsed(words: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let mut command = command();
     let mut matches = command.try_get_matches_from_mut(words)?;
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
 }
 
-/// What is typed for a command, named by its words: `config get`.
+/// Returns the example command lines for a subcommand path, such as `config get`.
 pub fn of(words: &str) -> &'static [&'static str] {
     let found = ALL.iter().find(|(name, _)| *name == words);
     found.map_or(&[], |(_, examples)| examples)

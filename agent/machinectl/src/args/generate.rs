@@ -1,4 +1,4 @@
-//! `gen …`.
+//! Command-line arguments of `machinectl gen`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use machine_config::KubernetesVersion;
 
 use crate::time::lifetime;
 
-/// What to make.
+/// Subcommands of `machinectl gen`.
 #[derive(Debug, Subcommand)]
 pub enum GenerateCommand {
     /// Generate the CAs, keys and tokens for a new cluster. Store the file securely.
@@ -26,7 +26,7 @@ pub enum GenerateCommand {
     Prometheus(PrometheusArgs),
 }
 
-/// `gen prometheus`.
+/// Arguments of `machinectl gen prometheus`.
 #[derive(Debug, Args)]
 pub struct PrometheusArgs {
     /// Cluster secrets file.
@@ -40,7 +40,7 @@ pub struct PrometheusArgs {
     pub lifetime: Duration,
 }
 
-/// `gen secrets`.
+/// Arguments of `machinectl gen secrets`.
 #[derive(Debug, Args)]
 pub struct SecretsArgs {
     /// Output file. Use `-` for stdout.
@@ -60,7 +60,7 @@ pub struct SecretsArgs {
     pub etcd_key: Option<PathBuf>,
 }
 
-/// `gen schema`.
+/// Arguments of `machinectl gen schema`.
 #[derive(Debug, Args)]
 pub struct SchemaArgs {
     /// Output file. Use `-` for stdout.
@@ -68,7 +68,7 @@ pub struct SchemaArgs {
     pub output: PathBuf,
 }
 
-/// `gen enrolment`.
+/// Arguments of `machinectl gen enrolment`.
 #[derive(Debug, Args)]
 pub struct EnrolmentArgs {
     /// Hostname that the machine's config will set.
@@ -91,7 +91,7 @@ pub struct EnrolmentArgs {
     pub force: bool,
 }
 
-/// `gen config`.
+/// Arguments of `machinectl gen config`.
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
     /// Cluster name.

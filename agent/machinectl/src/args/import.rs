@@ -1,11 +1,11 @@
-//! `import …`.
+//! Command-line arguments of `machinectl import`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use machine_config::KubernetesVersion;
 
-/// What to import.
+/// Subcommands of `machinectl import`.
 #[derive(Debug, Subcommand)]
 pub enum ImportCommand {
     /// Convert kubeadm configuration into one machine's config.
@@ -20,7 +20,7 @@ pub enum ImportCommand {
     Talos(Box<TalosArgs>),
 }
 
-/// What a machine is for.
+/// The role of a machine whose kubeadm configuration is imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum MachineRole {
     /// Runs etcd and the control plane.
@@ -29,7 +29,7 @@ pub enum MachineRole {
     Worker,
 }
 
-/// Where an imported config goes, and whose it is.
+/// Options that select the output directory and the cluster secrets for an imported config.
 #[derive(Debug, Args)]
 pub struct PlaceArgs {
     /// Cluster secrets file. Defaults to the secrets in the output directory. For a control plane, missing secrets are generated.
@@ -43,7 +43,7 @@ pub struct PlaceArgs {
     pub force: bool,
 }
 
-/// `import talos`.
+/// Arguments of `machinectl import talos`.
 #[derive(Debug, Args)]
 pub struct TalosArgs {
     /// Talos machine config, followed by its patches in the order in which they apply. Use `-` for stdin.
@@ -64,7 +64,7 @@ pub struct TalosArgs {
     /// Pod network: `bridge` for the built-in network, or `none` to install your own.
     #[arg(long, value_name = "TYPE")]
     pub network_addon: Option<String>,
-    /// Where it goes.
+    /// The output directory and the cluster secrets.
     #[command(flatten)]
     pub place: PlaceArgs,
 }
@@ -88,7 +88,7 @@ impl From<TalosArgs> for KubeadmArgs {
     }
 }
 
-/// `import kubeadm`.
+/// Arguments of `machinectl import kubeadm`.
 #[derive(Debug, Args)]
 pub struct KubeadmArgs {
     /// kubeadm configuration files for one machine. Use `-` for stdin.
@@ -106,7 +106,7 @@ pub struct KubeadmArgs {
     /// Kubernetes API endpoint, as HOST[:PORT]. Defaults to controlPlaneEndpoint, or to the address that kubeadm would use.
     #[arg(long, value_name = "ENDPOINT")]
     pub endpoint: Option<String>,
-    /// The Kubernetes version; without it kubernetesVersion.
+    /// Kubernetes version. Defaults to kubernetesVersion.
     #[arg(
         long,
         value_name = "VERSION",
@@ -130,7 +130,7 @@ pub struct KubeadmArgs {
     /// local copy. May be repeated.
     #[arg(long = "file", value_name = "PATH=FILE")]
     pub brought: Vec<String>,
-    /// Where it goes.
+    /// The output directory and the cluster secrets.
     #[command(flatten)]
     pub place: PlaceArgs,
 }

@@ -1,4 +1,4 @@
-//! `install` and `media`.
+//! Command-line arguments of `machinectl install` and `machinectl media`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 use super::Output;
 use crate::time::{duration, lifetime};
 
-/// `install`.
+/// Arguments of `machinectl install`.
 #[derive(Debug, Args)]
 pub struct InstallArgs {
     /// Machine config file. May be repeated: each config is sent to the machine with that hostname. Without a config, the command only
@@ -46,7 +46,7 @@ pub struct InstallArgs {
     pub output: Output,
 }
 
-/// `media`.
+/// Arguments of `machinectl media`, which creates an installer image.
 #[derive(Debug, Args)]
 pub struct MediaArgs {
     /// Base installer image: medium.iso for USB sticks and optical drives, or medium.efi for PXE and HTTP boot.

@@ -1,10 +1,10 @@
-//! `events` and `logs`.
+//! Command-line arguments of `machinectl events` and `machinectl logs`.
 
 use clap::Args;
 
 use super::Output;
 
-/// `events`.
+/// Arguments of `machinectl events`.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     /// Keep streaming new entries.
@@ -21,7 +21,7 @@ pub struct EventsArgs {
     pub output: Output,
 }
 
-/// `logs`.
+/// Arguments of `machinectl logs`.
 #[derive(Debug, Args)]
 pub struct LogsArgs {
     /// systemd unit, such as kubelet. Defaults to all units.

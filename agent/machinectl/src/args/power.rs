@@ -1,4 +1,5 @@
-//! `reboot` and `shutdown`, and the drain options of every command that takes a machine down.
+//! Command-line arguments of `machinectl reboot` and `machinectl shutdown`, and the drain options
+//! of every command that takes a machine down.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::time::{duration, patience};
 const DEFAULT_DRAIN_SECONDS: u32 = 60;
 const DEFAULT_BUDGET_SECONDS: u32 = 600;
 
-/// How long a drain waits.
+/// The timeouts for draining a node.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct DrainArgs {
     /// Minimum time that each pod gets to stop. Without --budget-timeout or --max-grace-period this is a hard limit: the machine then goes
@@ -27,12 +28,13 @@ pub struct DrainArgs {
 }
 
 impl DrainArgs {
-    /// The request's `drain_seconds`.
+    /// Returns `--drain-timeout` in seconds, or its default, for the API request.
     pub fn drain_seconds(&self) -> u32 {
         self.drain_timeout.map_or(DEFAULT_DRAIN_SECONDS, seconds)
     }
 
-    /// The request's `budget_seconds`. Zero makes the drain timeout a hard limit.
+    /// Returns `--budget-timeout` in seconds, or its default, for the API request. Zero makes the
+    /// drain timeout a hard limit.
     pub fn budget_seconds(&self) -> u32 {
         match (
             self.drain_timeout,
@@ -45,12 +47,13 @@ impl DrainArgs {
         }
     }
 
-    /// The request's `max_grace_seconds`. Zero selects the machine's default.
+    /// Returns `--max-grace-period` in seconds for the API request. Zero selects the machine's
+    /// default.
     pub fn max_grace_seconds(&self) -> u32 {
         self.max_grace_period.map_or(0, seconds)
     }
 
-    /// Returns the user's `--timeout`, or else the longest drain plus `after_drain`.
+    /// Returns the user's `--timeout`, or else the longest possible drain plus `after_drain`.
     pub fn timeout(&self, given: Option<Duration>, after_drain: Duration) -> Duration {
         let limits = DrainLimits::from_seconds(
             self.drain_seconds(),
@@ -60,7 +63,8 @@ impl DrainArgs {
         given.unwrap_or(limits.longest() + after_drain)
     }
 
-    /// The options as the user gave them, each with a leading space, for a suggested command.
+    /// Formats the drain options that the user gave as flags, each with a leading space, for use in
+    /// a suggested command.
     pub fn as_flags(&self) -> String {
         let flags = [
             ("--drain-timeout", self.drain_timeout),
@@ -74,7 +78,8 @@ impl DrainArgs {
     }
 }
 
-/// Whole seconds, and at least one, because zero has a special meaning in requests.
+/// Converts a duration to whole seconds. The result is at least one, because zero has a special
+/// meaning in requests.
 fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX).max(1)
 }
@@ -82,7 +87,7 @@ fn seconds(time: Duration) -> u32 {
 /// The options that `reboot`, `shutdown`, `upgrade` and `rollback` share.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct PowerArgs {
-    /// How long the drain waits.
+    /// The timeouts for draining the node.
     #[command(flatten)]
     pub drain: DrainArgs,
     /// Skip the drain, and take all machines down at once. etcd may lose quorum.
@@ -90,10 +95,10 @@ pub struct PowerArgs {
     pub force: bool,
 }
 
-/// `shutdown`.
+/// Arguments of `machinectl shutdown`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct ShutdownArgs {
-    /// How it goes down.
+    /// The drain timeouts and `--force`.
     #[command(flatten)]
     pub power: PowerArgs,
     /// List the pods that would be evicted, and change nothing.
@@ -101,10 +106,10 @@ pub struct ShutdownArgs {
     pub dry_run: bool,
 }
 
-/// `reboot`.
+/// Arguments of `machinectl reboot`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct RebootArgs {
-    /// How it goes down.
+    /// The drain timeouts and `--force`.
     #[command(flatten)]
     pub power: PowerArgs,
     /// List the pods that would be evicted, and change nothing.

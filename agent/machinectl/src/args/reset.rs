@@ -1,4 +1,4 @@
-//! `reset`.
+//! Command-line arguments of `machinectl reset`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 
 use crate::time::duration;
 
-/// What a reset wipes.
+/// The data that a reset wipes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Wiped {
     /// Configs, keys, logs, containers and local backups.
@@ -17,7 +17,7 @@ pub enum Wiped {
     Everything,
 }
 
-/// `reset`.
+/// Arguments of `machinectl reset`.
 #[derive(Debug, Clone, Args)]
 pub struct ResetArgs {
     /// Data to wipe. The OS stays installed.
@@ -40,7 +40,7 @@ pub struct ResetArgs {
     /// Do not ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
-    /// How long the drain waits.
+    /// The timeouts for draining the node.
     #[command(flatten)]
     pub drain: super::DrainArgs,
     /// Skip the drain, and do not leave etcd. Use this if the cluster is gone, or for its last etcd member.

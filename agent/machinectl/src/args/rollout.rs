@@ -1,4 +1,4 @@
-//! `rollout …`.
+//! Command-line arguments of `machinectl rollout`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use machine_plan::rollout::{Bound, Gate, Hours};
 use super::Output;
 use crate::time::{duration, patience};
 
-/// What to do.
+/// Subcommands of `machinectl rollout`.
 #[derive(Debug, Subcommand)]
 pub enum RolloutCommand {
     /// Start a rollout: dedicated etcd machines first, then control planes, then workers.
@@ -22,7 +22,7 @@ pub enum RolloutCommand {
         /// Output format.
         #[command(flatten)]
         output: Output,
-        /// Whether to wait for its end.
+        /// Whether to wait for the rollout to finish.
         #[command(flatten)]
         follow: Follow,
     },
@@ -33,7 +33,7 @@ pub enum RolloutCommand {
         /// Retry the machines that failed.
         #[arg(long)]
         retry: bool,
-        /// Whether to wait for its end.
+        /// Whether to wait for the rollout to finish.
         #[command(flatten)]
         follow: Follow,
     },
@@ -41,7 +41,7 @@ pub enum RolloutCommand {
     Abort,
 }
 
-/// The options of commands that may wait for a rollout.
+/// The `--wait` and `--timeout` options of commands that can wait for a rollout.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Follow {
     /// Print progress to stderr until the rollout finishes or needs your attention. The rollout continues if you disconnect.
@@ -52,7 +52,7 @@ pub struct Follow {
     pub timeout: Duration,
 }
 
-/// `rollout start`.
+/// Arguments of `machinectl rollout start`.
 #[derive(Debug, Args)]
 pub struct StartRolloutArgs {
     /// Release file or URL. Omit it to keep the OS version and upgrade only Kubernetes or etcd.
@@ -109,7 +109,7 @@ pub struct StartRolloutArgs {
     /// Downgrade machines that run a later version.
     #[arg(long)]
     pub downgrade: bool,
-    /// Whether to wait for its end.
+    /// Whether to wait for the rollout to finish.
     #[command(flatten)]
     pub follow: Follow,
 }

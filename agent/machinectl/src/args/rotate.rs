@@ -1,10 +1,10 @@
-//! `rotate …`.
+//! Command-line arguments of `machinectl rotate`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueHint};
 
-/// What to replace.
+/// Subcommands of `machinectl rotate`.
 #[derive(Debug, Subcommand)]
 pub enum RotateCommand {
     /// Rotate the key that encrypts Kubernetes Secrets in etcd.
@@ -14,7 +14,7 @@ pub enum RotateCommand {
     EncryptionKey(EncryptionKeyArgs),
 }
 
-/// `rotate encryption-key`.
+/// Arguments of `machinectl rotate encryption-key`.
 #[derive(Debug, Args)]
 pub struct EncryptionKeyArgs {
     /// Directory with the cluster's secrets.yaml and machine configs.

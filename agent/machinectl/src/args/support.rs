@@ -1,4 +1,4 @@
-//! `support`.
+//! Command-line arguments of `machinectl support`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use clap::{Args, ValueHint};
 
 use crate::time::patience;
 
-/// `support`.
+/// Arguments of `machinectl support`, which creates a support bundle.
 #[derive(Debug, Args)]
 pub struct SupportArgs {
     /// Output file. Defaults to machined-support-CONTEXT-TIME.tar.gz. An existing file is never overwritten.

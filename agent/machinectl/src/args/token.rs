@@ -1,4 +1,4 @@
-//! `token …`.
+//! Command-line arguments of `machinectl token`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::Output;
 use crate::time::duration;
 
-/// `token …`.
+/// Subcommands of `machinectl token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a bootstrap token, and print the token or a `kubeadm join` command.
@@ -26,7 +26,7 @@ pub enum TokenCommand {
     },
 }
 
-/// What a token is good for.
+/// A purpose for which a bootstrap token may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TokenUsage {
     /// Lets a joining node verify the cluster.
@@ -36,7 +36,7 @@ pub enum TokenUsage {
 }
 
 impl TokenUsage {
-    /// Kubernetes' word.
+    /// Returns the name that Kubernetes uses for this token usage.
     pub fn word(self) -> &'static str {
         match self {
             Self::Signing => "signing",
@@ -45,7 +45,7 @@ impl TokenUsage {
     }
 }
 
-/// `token create`.
+/// Arguments of `machinectl token create`.
 #[derive(Debug, Args)]
 pub struct CreateTokenArgs {
     /// Token to create, such as abcdef.0123456789abcdef. Use `-` to be prompted, which keeps the token out of your shell history. Defaults

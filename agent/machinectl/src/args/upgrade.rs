@@ -1,4 +1,4 @@
-//! `upgrade` and `rollback`.
+//! Command-line arguments of `machinectl upgrade` and `machinectl rollback`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 use super::PowerArgs;
 use crate::time::duration;
 
-/// `upgrade`.
+/// Arguments of `machinectl upgrade`.
 #[derive(Debug, Clone, Args)]
 pub struct UpgradeArgs {
     /// Release file or URL.
@@ -23,7 +23,7 @@ pub struct UpgradeArgs {
     /// Run the preflight checks on each machine, without upgrading.
     #[arg(long)]
     pub dry_run: bool,
-    /// How machines go down.
+    /// The drain timeouts and `--force`.
     #[command(flatten)]
     pub power: PowerArgs,
     /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]
@@ -31,13 +31,13 @@ pub struct UpgradeArgs {
     pub timeout: Option<Duration>,
 }
 
-/// `rollback`.
+/// Arguments of `machinectl rollback`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct RollbackArgs {
     /// Show which version each machine would boot, run the preflight checks, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// How machines go down.
+    /// The drain timeouts and `--force`.
     #[command(flatten)]
     pub power: PowerArgs,
     /// How long each machine may take to drain, reboot and pass its health checks. [default: the longest possible drain plus 30m]

@@ -1,4 +1,4 @@
-//! `cluster …`.
+//! Command-line arguments of `machinectl cluster`.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::Output;
 
-/// What to do.
+/// Subcommands of `machinectl cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Create a local cluster, and wait until all nodes are Ready.
@@ -38,7 +38,7 @@ pub enum ClusterCommand {
     },
 }
 
-/// `cluster create`.
+/// Arguments of `machinectl cluster create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
     /// Name of the cluster and of its context.
@@ -59,12 +59,12 @@ pub struct CreateArgs {
     /// Kubernetes version, such as v1.36, if the image has several. Defaults to the newest. A rollout can upgrade it later.
     #[arg(long, value_name = "VERSION")]
     pub kubernetes_version: Option<String>,
-    /// What each machine has.
+    /// The virtual hardware of each machine.
     #[command(flatten)]
     pub size: Size,
 }
 
-/// What a virtual machine has.
+/// The virtual hardware of each machine in a local cluster: memory, CPUs, disk and firmware.
 #[derive(Clone, Debug, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Size {
@@ -85,7 +85,7 @@ pub struct Size {
     pub firmware: bool,
 }
 
-/// `cluster start`.
+/// Arguments of `machinectl cluster start`.
 #[derive(Debug, Args)]
 pub struct StartArgs {
     /// Cluster name.

@@ -1,4 +1,5 @@
-//! `cluster create`: from an image to Ready nodes.
+//! `machinectl cluster create`: boots QEMU machines from a node image, enrols and bootstraps them,
+//! and waits until the nodes are Ready.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -26,16 +27,17 @@ use crate::session::{self, Session};
 use crate::target::{self, Target};
 use crate::wait::{self, Goal, Progress};
 
-/// How long a new machine may be enrolled.
+/// The validity of a new virtual machine's enrolment bundle.
 pub(super) const BUNDLE: Duration = Duration::from_secs(7 * 24 * 3600);
-/// From power-on to an answer, in seconds on common hardware.
+/// How long a machine may take from power-on until its API responds, on typical hardware.
 const ENROL_SECONDS: u64 = 60;
-/// From the config to the machine API with its own certificate.
+/// How long a machine may take from accepting its config until it serves the machine API with its
+/// own certificate.
 const ACCEPT_SECONDS: u64 = 60;
-/// From the order to Ready.
+/// How long each machine may take from the bootstrap request until its node is Ready.
 const READY_SECONDS: u64 = 300;
 
-/// A cluster on its way.
+/// The state needed to bring up the machines of a local cluster.
 pub(super) struct Making<'a> {
     pub(super) folder: &'a Path,
     pub(super) state: State,
@@ -44,7 +46,7 @@ pub(super) struct Making<'a> {
     pub(super) began: Instant,
 }
 
-/// Makes a local cluster, or goes on with one that was broken off.
+/// Creates a local cluster, or resumes a creation that was interrupted.
 pub(super) async fn run(common: &Common, args: &CreateArgs) -> Result<(), Failure> {
     let began = Instant::now();
     let mut progress = Progress::since(&args.name, began);
@@ -52,17 +54,18 @@ pub(super) async fn run(common: &Common, args: &CreateArgs) -> Result<(), Failur
     let _alone = papers::lock(&args.name)?;
     let papers = match papers::left(folder, args)? {
         Some(papers) => {
-            progress.tell("folder", "there already: goes on where it was broken off");
+            progress.tell("folder", "the cluster's directory already exists: resuming the interrupted creation");
             papers
         }
         None => new(folder, args, &mut progress).await?,
     };
     let boots = papers.state.boots.clone();
-    let boots = boots.ok_or_else(|| Failure::failed("how its machines boot is not kept"))?;
+    let boots = boots.ok_or_else(|| Failure::failed("the local cluster's state file does not record how to boot its machines"))?;
     let (image, speed) = (&Image::open(&boots.image)?, boots.speed);
     progress.tell("folder", &folder.display().to_string());
 
-    // A context that is slow to answer is no news here: deadlines are longer than calls.
+    // Slow responses are expected here, so the overall deadlines are longer than the timeout of a
+    // call.
     let making = Making {
         folder,
         session: Session::of(papers.context, session::limits(common)),
@@ -76,8 +79,8 @@ pub(super) async fn run(common: &Common, args: &CreateArgs) -> Result<(), Failur
         size: &boots.size,
         shared_port: making.state.shared_port,
     };
-    // Emulated machines take each other's processors, and what starts too slowly gives up and starts
-    // again: one after the other all are up sooner.
+    // Without KVM, start one machine at a time. Emulated machines compete for CPU, and services
+    // that start too slowly time out and restart, so this is faster overall.
     let machines = making.state.machines.as_slice();
     let together = if speed.kvm { machines.len() } else { 1 };
     for some in machines.chunks(together.max(1)) {
@@ -94,7 +97,7 @@ pub(super) async fn run(common: &Common, args: &CreateArgs) -> Result<(), Failur
             vm::start(&place, machine, &start).await?;
             progress.tell(
                 &machine.name,
-                &format!("started; console: {}", place.console().display()),
+                &format!("virtual machine started; console log: {}", place.console().display()),
             );
         }
         making.bring_up(some, &papers.documents).await?;
@@ -109,13 +112,14 @@ pub(super) async fn run(common: &Common, args: &CreateArgs) -> Result<(), Failur
     ))
 }
 
-/// Says what the cluster is to be, and writes it down.
+/// Plans a new cluster, measures the host's speed, and writes the cluster's state, secrets and
+/// configs to `folder`.
 async fn new(folder: &Path, args: &CreateArgs, progress: &mut Progress) -> Result<Papers, Failure> {
     let image = image::unpacked(&args.image, args.image_digest.as_deref())?;
     let image = Image::open(&image)?;
     let version = image.kubernetes(args.kubernetes_version.as_deref())?;
     let state = plan::machines(args)?;
-    progress.tell("speed", "trying a small machine");
+    progress.tell("speed", "booting a small test machine to measure this host's speed");
     let probing = progress.during("the speed test", probe::measure(&image));
     let speed = probing.await?;
     progress.tell("speed", &described(speed));
@@ -132,12 +136,12 @@ async fn new(folder: &Path, args: &CreateArgs, progress: &mut Progress) -> Resul
 
 fn described(speed: Speed) -> String {
     let how = if speed.kvm {
-        "KVM runs machines"
+        "machines run with KVM acceleration"
     } else {
-        "no KVM: machines are emulated"
+        "KVM is unavailable, so machines are emulated"
     };
     format!(
-        "{how}; waiting up to {:.0} times longer than on common hardware",
+        "{how}; timeouts are {:.0} times as long as on typical hardware",
         speed.factor
     )
 }
@@ -168,7 +172,7 @@ impl Making<'_> {
                     .map(|pair| (index, pair))
             });
             let (index, (machine, document)) =
-                found.ok_or_else(|| Failure::failed(format!("no document for {target}")))?;
+                found.ok_or_else(|| Failure::failed(format!("no config was generated for machine {target}")))?;
             let mut progress = Progress::since(&machine.name, self.began);
             let done = self.one(&target, document, index == 0, &mut progress).await;
             done.map_err(|failure| self.with_console(machine, failure))
@@ -177,13 +181,14 @@ impl Making<'_> {
         fleet::conclude(outcomes).map_err(|failure| match failure.next {
             Some(_) => failure,
             None => failure.next(command!(
-                "the machines are kept to look at: machinectl health; then machinectl cluster destroy {}",
+                "the virtual machines were kept for debugging: inspect them with machinectl health, then remove them with machinectl cluster destroy {}",
                 self.state.name
             )),
         })
     }
 
-    /// One machine, from power-on to Ready. The others wait for the first by themselves.
+    /// Enrols a machine that was just powered on, and waits until its node is Ready. The `first`
+    /// machine also bootstraps the cluster; the others wait for it automatically.
     pub(super) async fn one(
         &self,
         target: &Target,
@@ -195,7 +200,8 @@ impl Making<'_> {
         if first {
             self.bootstrap(target, progress).await?;
         }
-        // Control planes join one after the other, and machines share this host's processors.
+        // Scale the deadline, because control planes join one at a time and all machines share this
+        // host's CPUs.
         let machines = u64::try_from(self.state.machines.len()).unwrap_or(1);
         let deadline = self.speed.deadline(READY_SECONDS * machines);
         wait::follow(&self.session, target, Goal::Ready, deadline, progress)
@@ -218,11 +224,11 @@ impl Making<'_> {
             enrolled.await.map(Some)
         };
         let deadline = self.speed.deadline(ENROL_SECONDS);
-        progress.tell("enrolment", "waiting for the machine to answer");
+        progress.tell("enrolment", "waiting for the machine to respond");
         let enrolling = Box::pin(self.insist(target, deadline, "enrol", try_once));
         let told = match progress.during("the machine to boot", enrolling).await? {
-            Some(generation) => format!("accepted as generation {generation}"),
-            None => "it has its config already".to_owned(),
+            Some(generation) => format!("config accepted as generation {generation}"),
+            None => "the machine already has its config".to_owned(),
         };
         progress.tell("enrolment", &told);
         Ok(())
@@ -242,15 +248,15 @@ impl Making<'_> {
         let deadline = self.speed.deadline(ACCEPT_SECONDS);
         let ordering = Box::pin(self.insist(target, deadline, "bootstrap", try_once));
         let told = match progress.during("the machine API", ordering).await? {
-            Some(order) => format!("ordered ({order})"),
-            None => "ordered before".to_owned(),
+            Some(order) => format!("requested (operation {order})"),
+            None => "already requested".to_owned(),
         };
         progress.tell("bootstrap", &told);
         Ok(())
     }
 
-    /// Tries again while the machine is away, or between two certificates, until the time is up
-    /// or its process has ended.
+    /// Retries `try_once` while the machine is unreachable or is switching certificates. Gives up
+    /// at the deadline, or if the machine's QEMU process has exited.
     async fn insist<T>(
         &self,
         target: &Target,
@@ -276,13 +282,13 @@ impl Making<'_> {
             }
             if machine.is_some_and(|machine| self.place(machine).process().is_none()) {
                 return Err(Failure::failed(format!(
-                    "{verb}: the process of {target} has ended"
+                    "{verb}: the QEMU process of machine {target} has exited"
                 )));
             }
             if began.elapsed() > deadline {
                 return Err(Failure {
                     message: format!(
-                        "{verb}: given up after {}: {}",
+                        "{verb}: gave up after {}: {}",
                         crate::time::span(deadline),
                         failure.message
                     ),
@@ -293,7 +299,8 @@ impl Making<'_> {
         }
     }
 
-    /// What the console said last is most often the cause.
+    /// Appends the last lines of the machine's console log to `failure`, because they usually show
+    /// the cause.
     fn with_console(&self, machine: &Machine, failure: Failure) -> Failure {
         let place = self.place(machine);
         Failure {
@@ -308,12 +315,13 @@ impl Making<'_> {
         }
     }
 
-    /// Writes a kubeconfig that leads through this host's port.
+    /// Writes a kubeconfig that reaches the API server through this host's forwarded port, and
+    /// returns its path.
     async fn kubeconfig(&self) -> Result<String, Failure> {
         let targets = self.targets()?;
         let target = targets
             .first()
-            .ok_or_else(|| Failure::failed("the cluster is empty"))?;
+            .ok_or_else(|| Failure::failed("the local cluster has no machines"))?;
         let link = self.session.connect(target).await?;
         let request = KubeconfigRequest {
             lifetime_seconds: 0,

@@ -1,11 +1,13 @@
-//! Where this host reaches a local cluster's Kubernetes API: its machines call it by addresses that only they have,
-//! and which may be somebody else's here.
+//! Finds the forwarded port on this host for a local cluster's Kubernetes API. The cluster's own
+//! endpoint address exists only inside the virtual machines, and may belong to something else on
+//! this host.
 
 use super::state;
 use super::vm::Place;
 use crate::target::Target;
 
-/// The URL that leads to a machine's API server, where the machine is one of a local cluster.
+/// Returns the localhost URL that is forwarded to the machine's API server, or `None` if the
+/// machine is not in a local cluster.
 pub(crate) fn kubernetes_api(target: &Target) -> Option<String> {
     let address = target.address();
     let clusters = state::all().ok()?;
@@ -17,7 +19,8 @@ pub(crate) fn kubernetes_api(target: &Target) -> Option<String> {
     let meant = machines.filter(|(_, machine)| {
         machine.name == target.label() && format!("127.0.0.1:{}", machine.api_port) == address
     });
-    // While a cluster is off another one may be given its ports.
+    // Prefer a running machine, because a stopped cluster's ports may have been given to another
+    // cluster.
     let (_, machine) =
         meant.max_by_key(|(folder, machine)| Place::new(folder, machine).process().is_some())?;
     Some(format!("https://127.0.0.1:{}", machine.kubernetes_port))

@@ -1,4 +1,4 @@
-//! The image that machines boot.
+//! The node image from which a local cluster's virtual machines boot.
 
 mod archive;
 
@@ -11,42 +11,43 @@ use crate::files;
 
 pub(super) use archive::unpacked;
 
-/// A folder with an image's parts.
+/// A directory with the files of a node image: `vmlinuz`, `initrd`, `disk.raw` and `cmdline`.
 #[derive(Clone, Debug)]
 pub(super) struct Image {
     folder: PathBuf,
-    /// The kernel arguments that belong to it.
+    /// The kernel command line, from the image's `cmdline` file.
     pub(super) arguments: String,
 }
 
 impl Image {
-    /// Looks whether all parts are there.
+    /// Opens the image in `folder`, and checks that all required files exist.
     pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
         let told = |what: String| {
-            Failure::usage(format!("image {}: {what}", folder.display()))
-                .next("build one with `just image` and name its folder, or name a file that `just archive` has made: --image IMAGE")
+            Failure::usage(format!("cannot use node image {}: {what}", folder.display()))
+                .next("build an image with `just image` and pass its directory, or pass an archive from `just archive`: --image IMAGE")
         };
         let folder = folder
             .canonicalize()
             .map_err(|error| told(files::plain(&error)))?;
         for part in ["vmlinuz", "initrd", "disk.raw", "cmdline"] {
             if !folder.join(part).is_file() {
-                return Err(told(format!("it has no {part}")));
+                return Err(told(format!("the image directory has no file {part}")));
             }
         }
         let arguments = files::read_text(&folder.join("cmdline"))?.trim().to_owned();
         Ok(Self { folder, arguments })
     }
 
-    /// Where its parts are.
+    /// Returns the image's directory.
     pub(super) fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// The Kubernetes version of a cluster of this image: its newest, or the one of its own that is said, also by its minor alone.
+    /// Returns the Kubernetes version for a new cluster: `requested` if the image includes it, or
+    /// by default the image's newest. `requested` may be a full version or a minor version.
     pub(super) fn kubernetes(&self, said: Option<&str>) -> Result<String, Failure> {
         let path = self.part("manifest");
-        // An image of an earlier version does not say what it has.
+        // Older images have no manifest that lists their versions.
         let manifest = if path.is_file() {
             files::read_text(&path)?
         } else {
@@ -69,14 +70,14 @@ impl Image {
             return Ok(said.to_owned());
         }
         Err(Failure::usage(format!(
-            "image {} runs Kubernetes {}, not {said}",
+            "node image {} includes Kubernetes {}, not {said}",
             self.folder.display(),
             has.join(" or ")
         ))
-        .next("leave --kubernetes-version out, or name an image that has it"))
+        .next("omit --kubernetes-version, or use an image that includes that version"))
     }
 
-    /// The path of a part.
+    /// Returns the path of the file `name` in the image's directory.
     pub(super) fn part(&self, name: &str) -> PathBuf {
         self.folder.join(name)
     }

@@ -1,4 +1,4 @@
-//! `cluster list`, `cluster stop` and `cluster destroy`.
+//! Implements `machinectl cluster list`, `cluster stop` and `cluster destroy`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,18 +13,18 @@ use crate::files;
 use crate::output::{self, table};
 use crate::session;
 
-/// Lists what is there, also what an interrupted `create` left.
+/// Prints the machines of all local clusters, including clusters whose creation was interrupted.
 pub(super) fn list(output: Output) -> Result<(), Failure> {
     let mut found = Vec::new();
     for (folder, state) in state::all()? {
         match state {
             Ok(state) => found.push((folder, state)),
-            // Before its description there is nothing.
+            // The state file is written first, so a directory without one holds no cluster.
             Err(_) if !state::described(&folder) => {}
             Err(failure) => {
                 let name = folder.file_name().unwrap_or_default().to_string_lossy();
                 let removed = command!("machinectl cluster destroy {}", name);
-                crate::tell!("{failure}: {removed} removes it");
+                crate::tell!("{failure}: remove the cluster with {removed}");
             }
         }
     }
@@ -75,7 +75,7 @@ pub(super) fn list(output: Output) -> Result<(), Failure> {
     })
 }
 
-/// The description of a cluster that is there, and its folder.
+/// Returns the directory and the stored state of the local cluster `name`.
 pub(super) fn known(name: &str) -> Result<(PathBuf, State), Failure> {
     let folder = state::folder(name)?;
     if folder.symlink_metadata().is_err() {
@@ -86,7 +86,7 @@ pub(super) fn known(name: &str) -> Result<(PathBuf, State), Failure> {
     Ok((folder, state))
 }
 
-/// One of its machines.
+/// Returns the cluster's machine with the given name, or an error that lists the valid names.
 fn machine<'a>(state: &'a State, name: &str) -> Result<&'a Machine, Failure> {
     let found = state.machines.iter().find(|machine| machine.name == name);
     found.ok_or_else(|| {
@@ -95,11 +95,11 @@ fn machine<'a>(state: &'a State, name: &str) -> Result<&'a Machine, Failure> {
             "local cluster {} has no machine {name}",
             state.name
         ))
-        .next(format!("one of {}", names.join(", ")))
+        .next(format!("use one of these machine names: {}", names.join(", ")))
     })
 }
 
-/// Those that are meant: the one that is named, or all.
+/// Returns the machine named `which`, or all machines of the cluster if it is `None`.
 pub(super) fn meant<'a>(
     state: &'a State,
     which: Option<&str>,
@@ -110,14 +110,14 @@ pub(super) fn meant<'a>(
     }
 }
 
-/// Ends machines as a power cut would.
+/// Powers off one or all machines of a local cluster, without a clean shutdown.
 pub(super) async fn stop(name: &str, which: Option<&str>) -> Result<(), Failure> {
     let (folder, state) = known(name)?;
     for machine in meant(&state, which)? {
         let place = Place::new(&folder, machine);
         let told = match place.process() {
-            Some(_) => "its power is cut",
-            None => "it was off",
+            Some(_) => "powered off",
+            None => "already powered off",
         };
         vm::stop(&place).await?;
         crate::tell!("{}: {told}", machine.name);
@@ -125,15 +125,15 @@ pub(super) async fn stop(name: &str, which: Option<&str>) -> Result<(), Failure>
     Ok(())
 }
 
-/// Stops the machines and removes all that `create` made.
+/// Stops a local cluster's machines, and deletes its directory and its context.
 pub(super) async fn destroy(name: &str) -> Result<(), Failure> {
     let folder = state::folder(name)?;
     if folder.symlink_metadata().is_err() {
         return Err(Failure::usage(format!("there is no local cluster {name}"))
             .next("machinectl cluster list"));
     }
-    // Without its description nothing was started: the description comes first. Of one that cannot be read the
-    // machines are still known by what they left.
+    // No machine is started before the state file is written. If the file is unreadable, the
+    // machines are found by their files in the directory.
     let places = match State::load(&folder) {
         Ok(state) => {
             let machines = state.machines.iter();
@@ -154,7 +154,7 @@ pub(super) async fn destroy(name: &str) -> Result<(), Failure> {
     remove_context(name, &folder)?;
     std::fs::remove_dir_all(&folder).map_err(|error| {
         Failure::failed(format!(
-            "remove {}: {}",
+            "cannot remove {}: {}",
             folder.display(),
             files::plain(&error)
         ))
@@ -163,7 +163,8 @@ pub(super) async fn destroy(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Removes the context only if it is this cluster's: another may have its name by now.
+/// Removes the context only if it still has this cluster's CA, because another cluster may have
+/// taken the name.
 fn remove_context(name: &str, folder: &Path) -> Result<(), Failure> {
     let Ok(secrets) = crate::documents::read_secrets(&folder.join("secrets.yaml")) else {
         return Ok(());

@@ -1,7 +1,7 @@
-//! Local clusters of virtual machines, to try things and to learn.
+//! Local clusters of QEMU virtual machines, for experiments and learning.
 //!
-//! Everything about a cluster is in one folder. It is written before a machine starts, so
-//! that `destroy` cleans whatever an interrupted `create` left.
+//! All of a cluster's state is in one directory. It is written before any machine starts, so that
+//! `destroy` can clean up after an interrupted `create`.
 
 pub mod args;
 mod create;
@@ -23,7 +23,7 @@ pub(crate) use forwarded::kubernetes_api;
 use crate::args::Common;
 use crate::failure::Failure;
 
-/// Runs `cluster …`.
+/// Runs a `machinectl cluster` subcommand.
 pub async fn run(common: &Common, command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Create(args) => create::run(common, &args).await,

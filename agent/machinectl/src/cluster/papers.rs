@@ -1,4 +1,5 @@
-//! What a local cluster is, as its folder has it: made once, and found again by a `create` after one that was broken off.
+//! Writes a local cluster's state, secrets, configs and context, and reloads them to resume an
+//! interrupted `cluster create`.
 
 use std::fs::File;
 use std::path::Path;
@@ -21,25 +22,28 @@ use crate::session;
 
 const SECRETS: &str = "secrets.yaml";
 
-/// All that a cluster is made from.
+/// Everything that is needed to bring up a local cluster: its state, secrets, machine configs and
+/// client context.
 pub(super) struct Papers {
     pub(super) state: State,
     pub(super) secrets: ClusterSecrets,
-    /// One a machine, in their order.
+    /// One config per machine, in the order of `state.machines`.
     pub(super) documents: Vec<Secret>,
     pub(super) context: Context,
 }
 
-/// Of two that make the same cluster the second waits a little, and then says so.
+/// Takes the lock that prevents two processes from creating the same local cluster. Waits briefly
+/// for the lock, then fails.
 pub(super) fn lock(name: &str) -> Result<File, Failure> {
     let path = state::root()?.join(format!(".{name}.lock"));
     files::lock(&path).map_err(|failure| {
-        let message = format!("local cluster {name} is being made: {}", failure.message);
-        Failure::failed(message).next("wait for the other machinectl cluster create, or end it")
+        let message = format!("local cluster {name} is already being created: {}", failure.message);
+        Failure::failed(message).next("wait for the other machinectl cluster create to finish, or stop it")
     })
 }
 
-/// Secrets, documents and the context. The folder is described before anything else is in it, so that `destroy` knows it.
+/// Generates and writes a new cluster's secrets, machine configs and context. The state file is
+/// written first, so that `destroy` recognizes the directory.
 pub(super) fn write(
     state: State,
     args: &CreateArgs,
@@ -48,9 +52,9 @@ pub(super) fn write(
     folder: &Path,
 ) -> Result<Papers, Failure> {
     let text = generate::secrets(SystemTime::now())
-        .map_err(|error| Failure::failed(format!("make secrets: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot generate the cluster's secrets: {error}")))?;
     let secrets = machine_config::read_secrets(text.expose().as_bytes())
-        .map_err(|problems| Failure::failed(format!("read the new secrets: {problems}")))?;
+        .map_err(|problems| Failure::failed(format!("cannot parse the generated secrets: {problems}")))?;
     let documents = plan::documents(&state, &secrets, (args, version), speed)?;
     let mut contexts = session::contexts_to_change()?;
     let context =
@@ -75,7 +79,8 @@ pub(super) fn write(
     })
 }
 
-/// Those of a cluster whose `create` did not come to its end. One that did is not made again.
+/// Loads the setup of a cluster whose creation was interrupted. Returns `None` if the cluster does
+/// not exist, and fails if it was created completely.
 pub(super) fn left(folder: &Path, args: &CreateArgs) -> Result<Option<Papers>, Failure> {
     if folder.symlink_metadata().is_err() {
         return Ok(None);
@@ -83,16 +88,16 @@ pub(super) fn left(folder: &Path, args: &CreateArgs) -> Result<Option<Papers>, F
     let destroy = command!("machinectl cluster destroy {}", args.name);
     let kubeconfig = folder.join("kubeconfig");
     if kubeconfig.symlink_metadata().is_ok() {
-        let message = format!("local cluster {} is there already", args.name);
+        let message = format!("local cluster {} already exists", args.name);
         let export = command!("export KUBECONFIG={}", kubeconfig.display());
-        return Err(Failure::usage(message).next(format!("{export}\n  or remove it: {destroy}")));
+        return Err(Failure::usage(message).next(format!("{export}\n  or remove the cluster: {destroy}")));
     }
     let unusable = |failure: Failure| Failure {
         message: format!(
-            "local cluster {} was broken off: {}",
+            "cannot resume the interrupted creation of local cluster {}: {}",
             args.name, failure.message
         ),
-        next: Some(format!("{destroy}, and create it again")),
+        next: Some(format!("run {destroy}, then create the cluster again")),
         ..failure
     };
     let state = State::load(folder).map_err(unusable)?;
@@ -102,8 +107,8 @@ pub(super) fn left(folder: &Path, args: &CreateArgs) -> Result<Option<Papers>, F
         .as_ref()
         .is_none_or(|boots| boots.size == args.size);
     if !names.eq(plan::names(args)) || !same_size {
-        let failure = Failure::usage("it was begun with other machines than these");
-        let next = format!("the same words as then go on with it; or {destroy}");
+        let failure = Failure::usage("the interrupted command specified a different number or size of machines");
+        let next = format!("repeat the original command to resume, or run {destroy}");
         return Err(unusable(failure).next(next));
     }
     let secrets = documents::read_secrets(&folder.join(SECRETS)).map_err(unusable)?;
@@ -120,7 +125,7 @@ pub(super) fn left(folder: &Path, args: &CreateArgs) -> Result<Option<Papers>, F
     }))
 }
 
-/// The cluster's context, made anew where it was lost.
+/// Returns the cluster's context, and recreates it if it is missing.
 fn context(state: &State, secrets: &ClusterSecrets) -> Result<Context, Failure> {
     let mut contexts = session::contexts_to_change()?;
     let ours = |context: &&Context| context.ca.trim() == secrets.machine_ca.certificate.trim();

@@ -1,4 +1,4 @@
-//! What a local cluster is to be: its machines and their documents.
+//! Plans a local cluster: the names, ports and addresses of its machines, and their configs.
 
 use std::net::TcpListener;
 
@@ -14,14 +14,17 @@ use crate::failure::Failure;
 use crate::files;
 use crate::target::Node;
 
-/// QEMU's user network gives its only guest this address.
+/// The address that QEMU's user-mode network assigns to its only guest.
 const ALONE: &str = "10.0.2.15";
-/// A range for documentation: no network that a workstation reaches is hidden by it.
+/// The first three octets of the network between the machines. The range is reserved for
+/// documentation, so it hides no real network.
 const SHARED: &str = "198.51.100";
-/// What members, leaders and load balancers are allowed where several are emulated on one host: etcd's rule of ten
-/// heartbeats to an election, in milliseconds, and leases that outlive a slow renewal.
+/// Longer timeouts, by component, for several emulated control planes on one host. etcd's values
+/// are in milliseconds and keep its ratio of ten heartbeats per election timeout; the leader
+/// election leases outlast a slow renewal.
 const LATE: [(&str, &[(&str, &str)]); 4] = [
-    // A load balancer's check is a TLS handshake, and takes seconds while another machine starts.
+    // The load balancer's health check is a TLS handshake, which takes seconds while another
+    // machine boots.
     ("apiServer", &[("shutdown-delay-duration", "15s")]),
     (
         "etcd",
@@ -38,18 +41,18 @@ const LEASES: &[(&str, &str)] = &[
     ("leader-elect-renew-deadline", "90s"),
     ("leader-elect-retry-period", "15s"),
 ];
-/// Milliseconds between advertisements of a holder that is emulated, and late at times.
+/// The VRRP advertisement interval for emulated machines, whose advertisements are sometimes late.
 const EMULATED_INTERVAL: u32 = 1000;
-/// Where several control planes are reached.
+/// The virtual IP of a local cluster with several control planes.
 const VIRTUAL: &str = "198.51.100.10";
 
-/// What the machines are called: control planes, then workers.
+/// Returns the machines' hostnames: control planes (`cp1`, …), then workers (`w1`, …).
 pub(super) fn names(args: &CreateArgs) -> impl Iterator<Item = String> {
     let control_planes = (1..=args.control_planes).map(|number| format!("cp{number}"));
     control_planes.chain((1..=args.workers).map(|number| format!("w{number}")))
 }
 
-/// The machines, in the same order.
+/// Builds the state of a new cluster, with an ID, free host ports and an address for each machine.
 pub(super) fn machines(args: &CreateArgs) -> Result<State, Failure> {
     let count = names(args).count();
     let shared = count > 1;
@@ -58,7 +61,7 @@ pub(super) fn machines(args: &CreateArgs) -> Result<State, Failure> {
     let mut machines = Vec::new();
     for (index, (name, pair)) in names(args).zip(rest.chunks_exact(2)).enumerate() {
         let id = machine_pki::random_id()
-            .map_err(|error| Failure::failed(format!("make an identity for {name}: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot generate an ID for machine {name}: {error}")))?;
         machines.push(Machine {
             name,
             api_port: pair[0],
@@ -77,16 +80,17 @@ pub(super) fn machines(args: &CreateArgs) -> Result<State, Failure> {
 }
 
 fn no_port() -> Failure {
-    Failure::failed("this host has no free port")
+    Failure::failed("this host has no free TCP port")
 }
 
-/// Ports that are free now. All are held until all are found, so no two are the same.
+/// Returns `count` TCP ports that are currently free. All stay bound until the last is found, so
+/// they are distinct.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let held: Result<Vec<_>, _> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect();
     let told = |error: std::io::Error| {
-        Failure::failed(format!("find a free port: {}", files::plain(&error)))
+        Failure::failed(format!("cannot find a free TCP port: {}", files::plain(&error)))
     };
     let held = held.map_err(told)?;
     held.iter()
@@ -94,7 +98,7 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
         .collect()
 }
 
-/// How this host reaches the machines.
+/// Returns the context entries for the machines, with their forwarded API ports on localhost.
 pub(super) fn nodes(state: &State) -> Vec<Node> {
     let node = |machine: &Machine| Node {
         name: machine.name.clone(),
@@ -103,7 +107,7 @@ pub(super) fn nodes(state: &State) -> Vec<Node> {
     state.machines.iter().map(node).collect()
 }
 
-/// Each machine's document stream, in the machines' order, for this Kubernetes version.
+/// Generates each machine's config, including its secrets, in the order of `state.machines`.
 pub(super) fn documents(
     state: &State,
     secrets: &ClusterSecrets,
@@ -139,10 +143,10 @@ pub(super) fn documents(
             _ => version.to_owned(),
         },
         nodes: described.collect(),
-        // What this host's ports lead to.
+        // This host reaches the APIs through forwarded ports on localhost.
         cert_sans: vec!["127.0.0.1".into()],
         node_subnets: first.iter().map(|_| format!("{SHARED}.0/24")).collect(),
-        // A cluster without workers would run nothing otherwise.
+        // Otherwise a cluster without workers could not run any workload.
         allow_scheduling_on_control_planes: args.workers == 0,
         ..ClusterDescription::default()
     };
@@ -155,7 +159,7 @@ pub(super) fn documents(
         .map(|(documents, machine)| {
             let config = fitted(&documents.config, machine, &spared, patience(state, speed));
             let config = config.map_err(|error| {
-                Failure::failed(format!("make the config of {}: {error}", machine.name))
+                Failure::failed(format!("cannot generate the config of machine {}: {error}", machine.name))
             })?;
             Ok(Secret::new(format!(
                 "{config}---\n{}",
@@ -165,14 +169,15 @@ pub(super) fn documents(
     streams.collect()
 }
 
-/// What an emulated machine cannot keep up with, and a small cluster does not need
-/// (docs/decisions/0008): a component, and which of its arguments is to say no.
+/// Returns the flags to set to `false` without KVM, as pairs of component and flag. They disable
+/// features that an emulated machine is too slow for and a small cluster does not need
+/// (docs/decisions/0008).
 fn spared((args, version): (&CreateArgs, &str), speed: Speed) -> Vec<(&'static str, &'static str)> {
     if speed.kvm {
         return Vec::new();
     }
     let mut all = Vec::new();
-    // Of several each would lead.
+    // With several control planes, leader election must stay on, or each would act as the leader.
     if args.control_planes == 1 {
         all.push(("controllerManager", "leader-elect"));
         all.push(("scheduler", "leader-elect"));
@@ -184,15 +189,15 @@ fn spared((args, version): (&CreateArgs, &str), speed: Speed) -> Vec<(&'static s
     all
 }
 
-/// What an emulated control plane takes to start, in seconds: kubeadm's four minutes by how slow it is,
-/// and by how many share this host's processors.
+/// Returns the control plane's startup timeout in seconds, or `None` with KVM. It is kubeadm's four
+/// minutes, scaled by the host's slowness and by the number of machines that share its CPUs.
 fn patience(state: &State, speed: Speed) -> Option<u64> {
     let machines = u64::try_from(state.machines.len()).unwrap_or(1);
     let seconds = speed.deadline(240 * machines).as_secs();
     (!speed.kvm).then(|| seconds.clamp(240, 3600))
 }
 
-/// The document as this machine needs it.
+/// Adapts a generated config to this virtual machine: its NICs, disabled flags and longer timeouts.
 fn fitted(
     config: &str,
     machine: &Machine,
@@ -200,7 +205,7 @@ fn fitted(
     patience: Option<u64>,
 ) -> Result<String, String> {
     let mut value: Value = serde_saphyr::from_str(config).map_err(|error| error.to_string())?;
-    // Two cards: one to this host, one to the other machines.
+    // Two NICs: one to this host, and one to the other machines.
     if let Some(address) = &machine.address {
         value["machine"]["network"] = json!({
             "interfaces": [
@@ -216,7 +221,7 @@ fn fitted(
         if let Some(seconds) = patience {
             value["cluster"]["apiServer"]["timeoutForControlPlane"] = format!("{seconds}s").into();
         }
-        // Of several each hears of the others late.
+        // Several emulated control planes receive each other's messages late.
         if value["cluster"]["virtualIP"].is_object() && patience.is_some() {
             value["cluster"]["virtualIP"]["advertIntervalMilliseconds"] = EMULATED_INTERVAL.into();
             for (component, arguments) in LATE {

@@ -1,5 +1,7 @@
-//! How fast machines run here. `/dev/kvm` may exist and not run a guest: only a guest that
-//! ran proves it, and the time it took sizes every deadline.
+//! Measures how fast virtual machines run on this host, by booting the image's kernel.
+//!
+//! `/dev/kvm` may exist and still be unable to run a guest, so only a test boot shows whether KVM
+//! works. The boot time scales all timeouts.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -13,34 +15,36 @@ use super::image::Image;
 use super::vm;
 use crate::failure::Failure;
 
-/// Emulated, and on a busy host.
+/// The timeout for the test boot under emulation (QEMU's TCG), allowing for a busy host.
 const TCG_DEADLINE: Duration = Duration::from_secs(180);
-/// What the probe takes on common hardware.
+/// How long the test boot takes on typical hardware, in seconds.
 const NOMINAL: f64 = 1.5;
 
-/// With AVX, Go's code takes paths that are slow to emulate; the rest speeds up digests and
-/// ciphers. An older QEMU leaves out what it does not know.
+/// The QEMU CPU model for emulated machines. It omits AVX, with which Go takes code paths that are
+/// slow to emulate. The listed features speed up hashing and encryption; an older QEMU ignores
+/// those it does not support.
 const EMULATED: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,+bmi1,\
     +bmi2,+movbe,+abm,+rdrand,+rdseed";
 
-/// How machines are run.
+/// The measured speed of virtual machines on this host, and whether they use KVM.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Speed {
-    /// By hardware rather than by emulation.
+    /// Whether machines run with KVM acceleration rather than software emulation.
     pub(super) kvm: bool,
-    /// How many times slower than common hardware.
+    /// How many times slower this host is than typical hardware. Timeouts are multiplied by this.
     pub(super) factor: f64,
 }
 
 impl Speed {
-    /// A deadline that is `seconds` on common hardware.
+    /// Scales a timeout of `seconds` on typical hardware to this host's speed.
     pub(super) fn deadline(self, seconds: u64) -> Duration {
         Duration::from_secs(seconds).mul_f64(self.factor)
     }
 
-    /// QEMU's arguments. An emulated machine has a time of its own, a nanosecond an instruction
-    /// (docs/decisions/0016): however busy this host is, nothing in it is late.
+    /// Returns QEMU's accelerator and CPU arguments. An emulated machine gets a virtual clock of
+    /// one nanosecond per instruction (docs/decisions/0016), so a busy host causes no timeouts in
+    /// the guest.
     pub(super) fn arguments(self) -> &'static [&'static str] {
         if self.kvm {
             &["-accel", "kvm", "-cpu", "host"]
@@ -56,14 +60,14 @@ impl Speed {
         }
     }
 
-    /// How many processors a machine has where nobody says. Emulated ones take turns: a second would
-    /// only be one more to wake.
+    /// Returns the default number of CPUs per machine. Emulated CPUs share one thread, so a second
+    /// would only add overhead.
     pub(super) fn processors(self) -> u8 {
         if self.kvm { 2 } else { 1 }
     }
 
     fn measured(kvm: bool, took: Duration) -> Self {
-        // Emulation slows user programs more than a kernel's start shows.
+        // Emulation slows user programs down more than the kernel's boot time suggests.
         let least = if kvm { 1.0 } else { 5.0 };
         Self {
             kvm,
@@ -72,7 +76,8 @@ impl Speed {
     }
 }
 
-/// Boots the kernel alone, by KVM where that works, else emulated.
+/// Measures the host's speed by booting only the image's kernel: with KVM if that works, otherwise
+/// emulated.
 pub(super) async fn measure(image: &Image) -> Result<Speed, Failure> {
     let host = Host::of(vm::QEMU);
     let known = host.as_ref().is_some_and(Host::runs_none);
@@ -97,13 +102,14 @@ pub(super) async fn measure(image: &Image) -> Result<Speed, Failure> {
             Ok(Speed::measured(false, took))
         }
         None => Err(
-            Failure::failed("the image's kernel does not start in QEMU, even emulated")
-                .next("is the image whole, and is QEMU older than 7?"),
+            Failure::failed("the image's kernel does not boot in QEMU, even with emulation")
+                .next("check that the image is intact, and that QEMU is version 7 or later"),
         ),
     }
 }
 
-/// Whether the kernel comes as far as missing its root file system, and how soon.
+/// Boots the kernel without a disk, and returns the time until it panics over the missing root file
+/// system. Returns `None` if it does not get that far.
 async fn boots(
     image: &Image,
     speed: Speed,
@@ -129,7 +135,7 @@ async fn boots(
             "-no-reboot",
             "-append",
         ])
-        // Reboots at once on panic, which ends QEMU.
+        // `panic=-1` reboots immediately on a panic, which makes QEMU exit.
         .arg("console=ttyS0 panic=-1")
         .arg("-kernel")
         .arg(image.part("vmlinuz"))

@@ -1,4 +1,4 @@
-//! Background processes that outlive `machinectl` and are found again through a PID file.
+//! Finds and stops background processes that outlive `machinectl`, using their PID files.
 
 use std::path::Path;
 use std::time::Duration;
@@ -41,13 +41,14 @@ fn command_line(pid: Pid) -> Option<String> {
         .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Ends the process that a PID file names, with SIGTERM and then SIGKILL. `name` is for error messages.
+/// Stops the process that a PID file names, with SIGTERM and then SIGKILL. `name` is for error
+/// messages.
 pub(super) async fn stop(pid_file: &Path, name: &str) -> Result<(), Failure> {
     let Some(pid) = find(pid_file) else {
         return Ok(());
     };
     let failed = |error: rustix::io::Errno| {
-        Failure::failed(format!("stop {name}: {}", files::plain(&error.into())))
+        Failure::failed(format!("cannot stop {name}: {}", files::plain(&error.into())))
     };
     for signal in [Signal::TERM, Signal::KILL] {
         match kill_process(pid, signal) {
@@ -62,7 +63,7 @@ pub(super) async fn stop(pid_file: &Path, name: &str) -> Result<(), Failure> {
         }
     }
     Err(Failure::failed(format!(
-        "stop {name}: process {} does not exit",
+        "cannot stop {name}: process {} did not exit after SIGKILL",
         pid.as_raw_nonzero()
     )))
 }

@@ -1,4 +1,5 @@
-//! `cluster start`: one machine again, with its disk or on an empty one.
+//! `machinectl cluster start`: powers on stopped machines of a local cluster, with their existing
+//! disk or an empty one.
 
 use std::path::Path;
 use std::time::Instant;
@@ -22,7 +23,8 @@ use crate::session::{self, Session};
 use crate::target;
 use crate::wait::Progress;
 
-/// Powers machines on; one on an empty disk is followed until its node is Ready.
+/// Powers on stopped machines. With `--wipe`, also enrols the machine again and waits until its
+/// node is Ready.
 pub(super) async fn run(common: &Common, args: &StartArgs) -> Result<(), Failure> {
     let (folder, state) = manage::known(&args.name)?;
     let mut machines = manage::meant(&state, args.machine.as_deref())?;
@@ -30,8 +32,8 @@ pub(super) async fn run(common: &Common, args: &StartArgs) -> Result<(), Failure
     if machines.is_empty() {
         let which = args.machine.as_deref();
         let runs = which.map_or_else(
-            || "all of them run".to_owned(),
-            |name| format!("{name} runs"),
+            || "all machines of the cluster are already running".to_owned(),
+            |name| format!("machine {name} is already running"),
         );
         let stop = command!("machinectl cluster stop {}", args.name);
         let stop = which.map_or_else(|| stop.clone(), |name| command!("{stop} {}", name));
@@ -39,7 +41,7 @@ pub(super) async fn run(common: &Common, args: &StartArgs) -> Result<(), Failure
     }
     let boots = state.boots.clone().ok_or_else(|| {
         Failure::usage(format!(
-            "local cluster {} was made by a version that did not keep how its machines boot",
+            "local cluster {} was created by an older machinectl, which did not record how to boot its machines",
             args.name
         ))
     })?;
@@ -59,7 +61,7 @@ pub(super) async fn run(common: &Common, args: &StartArgs) -> Result<(), Failure
         }
         vm::start(&place, machine, &start).await?;
         let console = place.console();
-        crate::tell!("{}: started; console: {}", machine.name, console.display());
+        crate::tell!("{}: virtual machine started; console log: {}", machine.name, console.display());
         if args.wipe {
             enrolled_again(common, &folder, &state, machine, boots.speed).await?;
         }
@@ -67,7 +69,7 @@ pub(super) async fn run(common: &Common, args: &StartArgs) -> Result<(), Failure
     Ok(())
 }
 
-/// Gives a machine with an empty disk its own config, and waits until its node is Ready.
+/// Applies a wiped machine's stored config again, and waits until its node is Ready.
 async fn enrolled_again(
     common: &Common,
     folder: &Path,
@@ -79,13 +81,13 @@ async fn enrolled_again(
     let document = Secret::new(files::read_text(&path)?);
     let contexts = session::contexts()?;
     let context = contexts.find(&state.name).cloned().ok_or_else(|| {
-        Failure::usage(format!("there is no context {}", state.name))
-            .next("it was removed: machinectl cluster destroy, and create the cluster again")
+        Failure::usage(format!("context {} does not exist", state.name))
+            .next("the cluster's context was removed: run machinectl cluster destroy, and create the cluster again")
     })?;
     let nodes = target::choose(&[], &context.nodes)?;
     let target = nodes.iter().find(|node| node.label() == machine.name);
     let target = target.ok_or_else(|| {
-        Failure::usage(format!("context {} knows no {}", state.name, machine.name))
+        Failure::usage(format!("context {} has no node named {}", state.name, machine.name))
     })?;
     let began = Instant::now();
     let making = Making {
@@ -95,7 +97,7 @@ async fn enrolled_again(
         speed,
         began,
     };
-    // Its cluster is there: it joins, and nothing begins.
+    // The cluster already exists, so the machine joins it instead of bootstrapping.
     let mut progress = Progress::since(&machine.name, began);
     making.one(target, &document, false, &mut progress).await
 }

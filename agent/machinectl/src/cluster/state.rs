@@ -1,4 +1,5 @@
-//! What a local cluster consists of, on disk.
+//! The state file of a local cluster, `cluster.json`, and the directories in which clusters are
+//! stored.
 
 use std::path::{Path, PathBuf};
 
@@ -10,61 +11,63 @@ use crate::context::user_folder;
 use crate::failure::Failure;
 use crate::files::{self, Access};
 
-/// A cluster as its folder keeps it.
+/// The stored description of a local cluster: the content of its `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct State {
-    /// Its name.
+    /// The name of the cluster and of its context.
     pub(super) name: String,
-    /// The loopback port of the network that its machines share; none where there is one machine.
+    /// The loopback port that carries the network between the machines. `None` for a single
+    /// machine.
     pub(super) shared_port: Option<u16>,
-    /// Its machines; the first is the one that began the cluster.
+    /// The cluster's machines. The first one bootstraps the cluster.
     pub(super) machines: Vec<Machine>,
-    /// How they are booted; none in a cluster of an earlier version.
+    /// The settings for booting the machines. `None` if an older machinectl created the cluster.
     #[serde(default)]
     pub(super) boots: Option<Boots>,
 }
 
-/// How machines are booted.
+/// The image, hardware and acceleration with which a local cluster's machines are booted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Boots {
-    /// The image's folder.
+    /// The directory of the node image.
     pub(super) image: PathBuf,
-    /// What each machine has.
+    /// The virtual hardware of each machine.
     pub(super) size: Size,
-    /// How they run here.
+    /// The host's measured speed, and whether KVM is used.
     pub(super) speed: Speed,
 }
 
-/// One virtual machine.
+/// The stored description of one virtual machine in a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Machine {
-    /// Its name, and its node's.
+    /// The machine's hostname, which is also its node name.
     pub(super) name: String,
-    /// Where this host forwards to its machine API.
+    /// The port on this host that is forwarded to the machine API.
     pub(super) api_port: u16,
-    /// Where this host forwards to its Kubernetes API.
+    /// The port on this host that is forwarded to the machine's Kubernetes API server.
     pub(super) kubernetes_port: u16,
-    /// 16 bytes, hex: its identity, from which its hardware addresses come too.
+    /// A random ID of 16 bytes in hex, from which the machine's UUID and MAC addresses are derived.
     pub(super) id: String,
-    /// Its address in the network that the machines share; none where it is alone.
+    /// The machine's IP address on the network between the machines. `None` in a single-machine
+    /// cluster.
     pub(super) address: Option<String>,
 }
 
-/// Where all clusters are.
+/// Returns the directory that contains all local clusters.
 pub(super) fn root() -> Result<PathBuf, Failure> {
     Ok(user_folder("XDG_STATE_HOME", ".local/state")?.join("machinectl/clusters"))
 }
 
-/// A cluster's folder.
+/// Validates a cluster name and returns that cluster's directory, which may not exist.
 pub(super) fn folder(name: &str) -> Result<PathBuf, Failure> {
-    // It becomes part of paths, so it must be as plain as a hostname.
+    // The name becomes part of paths, so allow only the characters of a hostname.
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.is_empty() || name.len() > 40 || !name.chars().all(plain) || name.starts_with('-') {
         return Err(Failure::usage(format!(
-            "`{name}` is no name for a cluster: use small letters, digits and `-`"
+            "invalid cluster name `{name}`: use lowercase letters, digits and `-`"
         )));
     }
     Ok(root()?.join(name))
@@ -72,10 +75,10 @@ pub(super) fn folder(name: &str) -> Result<PathBuf, Failure> {
 
 const FILE: &str = "cluster.json";
 
-/// A cluster's folder, with its description or why it cannot be read.
+/// A cluster's directory, and the result of loading its state file.
 type Found = (PathBuf, Result<State, Failure>);
 
-/// Every folder there.
+/// Returns every local cluster's directory, with the result of loading its state file.
 pub(super) fn all() -> Result<Vec<Found>, Failure> {
     let entries = std::fs::read_dir(root()?);
     let folders = entries
@@ -91,29 +94,29 @@ pub(super) fn all() -> Result<Vec<Found>, Failure> {
         .collect())
 }
 
-/// Whether a folder has a description, whatever it says.
+/// Whether `folder` contains a cluster state file, valid or not.
 pub(super) fn described(folder: &Path) -> bool {
     folder.join(FILE).symlink_metadata().is_ok()
 }
 
 impl State {
-    /// Writes the folder's description.
+    /// Writes the cluster's state file into `folder`.
     pub(super) fn save(&self, folder: &Path) -> Result<(), Failure> {
         let text = serde_json::to_vec_pretty(self)
-            .map_err(|error| Failure::failed(format!("write {FILE}: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot write {FILE}: {error}")))?;
         files::write(&folder.join(FILE), &text, Access::Owner)
     }
 
-    /// Reads it back.
+    /// Reads the cluster's state file from `folder`.
     pub(super) fn load(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(FILE);
         serde_json::from_slice(&files::read(&path)?)
-            .map_err(|error| Failure::failed(format!("read {}: {error}", path.display())))
+            .map_err(|error| Failure::failed(format!("cannot parse {}: {error}", path.display())))
     }
 }
 
 impl Machine {
-    /// As a DMI UUID, version 4.
+    /// Formats the machine's ID as a version 4 UUID, for its DMI data.
     pub(super) fn uuid(&self) -> String {
         let id = format!("{:0<32}", self.id);
         format!(
@@ -126,7 +129,7 @@ impl Machine {
         )
     }
 
-    /// A hardware address for one of its two cards, from QEMU's range.
+    /// Returns the MAC address of the machine's NIC 0 or 1, from QEMU's address range.
     pub(super) fn mac(&self, card: u8) -> String {
         let id = format!("{:0<32}", self.id);
         format!("52:54:0{card}:{}:{}:{}", &id[..2], &id[2..4], &id[4..6])

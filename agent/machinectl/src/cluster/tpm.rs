@@ -116,9 +116,9 @@ impl<'a> Tpm<'a> {
         Ok(())
     }
 
-    /// Ends swtpm if it is running, and keeps the TPM's state.
+    /// Stops swtpm if it is running, and keeps the TPM's state.
     pub(super) async fn stop(&self) -> Result<(), Failure> {
-        process::stop(&self.file("pid"), &format!("swtpm of {}", self.machine)).await
+        process::stop(&self.file("pid"), &format!("swtpm of machine {}", self.machine)).await
     }
 
     /// Discards the TPM's state, for a machine that replaces an earlier one of the same name.
@@ -127,7 +127,7 @@ impl<'a> Tpm<'a> {
         match std::fs::remove_dir_all(self.directory()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(Failure::failed(format!(
-                    "remove {}: {}",
+                    "cannot remove {}: {}",
                     self.directory().display(),
                     files::plain(&error)
                 )))

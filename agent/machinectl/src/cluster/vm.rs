@@ -1,4 +1,5 @@
-//! One virtual machine: a QEMU process that outlives this program.
+//! Creates, starts and stops one virtual machine of a local cluster. Its QEMU process outlives
+//! `machinectl`.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -16,10 +17,11 @@ use super::tpm::Tpm;
 use crate::failure::Failure;
 use crate::files::{self, Access};
 
-/// The machine emulator. The image is for x86-64.
+/// The QEMU binary. The node image is built for x86-64.
 pub(super) const QEMU: &str = "qemu-system-x86_64";
 
-/// Where distributions have UEFI firmware for it, and what that remembers at first.
+/// The paths at which distributions install UEFI firmware for QEMU, as pairs of the firmware code
+/// and its initial variable store.
 const FIRMWARE: [(&str, &str); 4] = [
     (
         "/usr/share/OVMF/OVMF_CODE_4M.fd",
@@ -39,7 +41,7 @@ const FIRMWARE: [(&str, &str); 4] = [
     ),
 ];
 
-/// The files of one machine.
+/// The paths of one virtual machine's files, such as its disk, PID file and console log.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
     folder: PathBuf,
@@ -47,7 +49,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// A machine's files in a cluster's folder.
+    /// Returns the file paths of `machine` in its cluster's directory.
     pub(super) fn new(folder: &Path, machine: &Machine) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -55,7 +57,8 @@ impl Place {
         }
     }
 
-    /// Of every machine that has run in this folder.
+    /// Finds every machine that has been started in the cluster directory `folder`, by its PID
+    /// file.
     pub(super) fn left(folder: &Path) -> Vec<Self> {
         let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
         let names = files.filter_map(|file| {
@@ -70,7 +73,7 @@ impl Place {
         names.map(place).collect()
     }
 
-    /// The machine's name.
+    /// Returns the machine's name.
     pub(super) fn name(&self) -> &str {
         &self.name
     }
@@ -79,17 +82,17 @@ impl Place {
         self.folder.join(format!("{}.{kind}", self.name))
     }
 
-    /// Whether `make` came to its end: a machine that was on keeps its disk.
+    /// Whether [`create_disk`] has completed for this machine, so that its disk must be kept.
     pub(super) fn is_made(&self) -> bool {
         self.file("smbios").is_file()
     }
 
-    /// Its console's log.
+    /// Returns the path of the machine's serial console log.
     pub(super) fn console(&self) -> PathBuf {
         self.file("console.log")
     }
 
-    /// The last lines of its console.
+    /// Returns the last `count` lines of the console log, indented and without control characters.
     pub(super) fn last_lines(&self, count: usize) -> String {
         let text = std::fs::read(self.console()).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -103,7 +106,7 @@ impl Place {
             .join("\n    ")
     }
 
-    /// The process, if it still is the one that was started for this machine.
+    /// Returns the PID of the machine's QEMU process, if it is still running.
     pub(super) fn process(&self) -> Option<Pid> {
         process::find(&self.file("pid"))
     }
@@ -113,9 +116,9 @@ impl Place {
     }
 }
 
-/// QEMU or one of its tools is not there.
+/// Builds the error for a QEMU binary that could not be run, with an install hint if it is missing.
 pub(super) fn no_qemu(program: &str, error: &std::io::Error) -> Failure {
-    let failure = Failure::failed(format!("run {program}: {}", files::plain(error)));
+    let failure = Failure::failed(format!("cannot run {program}: {}", files::plain(error)));
     match error.kind() {
         std::io::ErrorKind::NotFound => failure
             .next("install QEMU: apt install qemu-system-x86 qemu-utils, or brew install qemu"),
@@ -132,22 +135,22 @@ async fn done(mut command: Command, program: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(Failure::failed(format!("{program}: {said}")))
+    Err(Failure::failed(format!("{program} failed: {said}")))
 }
 
-/// What a cluster's machines have in common.
+/// The QEMU settings that all machines of a local cluster share.
 pub(super) struct Start<'a> {
-    /// What they boot.
+    /// The node image that the machines boot.
     pub(super) image: &'a Image,
-    /// How they are run.
+    /// The host's speed, and whether KVM is used.
     pub(super) speed: Speed,
-    /// What each has.
+    /// The virtual hardware of each machine.
     pub(super) size: &'a Size,
-    /// Their network, where there are several.
+    /// The loopback port of the network between the machines, if there are several.
     pub(super) shared_port: Option<u16>,
 }
 
-/// Makes a machine's disk and what it is given before boot; what was there is gone.
+/// Creates a machine's disk, UEFI variables and enrolment credential, replacing any existing ones.
 pub(super) async fn make(place: &Place, bundle: &Secret, start: &Start<'_>) -> Result<(), Failure> {
     let disk = place.file("qcow2");
     let mut command = Command::new("qemu-img");
@@ -160,13 +163,13 @@ pub(super) async fn make(place: &Place, bundle: &Secret, start: &Start<'_>) -> R
     if start.size.firmware {
         let (_, variables) = firmware()?;
         let first = std::fs::read(variables).map_err(|error| {
-            Failure::failed(format!("read {variables}: {}", files::plain(&error)))
+            Failure::failed(format!("cannot read {variables}: {}", files::plain(&error)))
         })?;
         files::write(&place.file("vars"), &first, Access::Owner)?;
         place.tpm().erase().await?;
     }
 
-    // A file rather than an argument: the process list is everyone's.
+    // Pass the credential in a file, because every user can see command lines.
     let encoded = data_encoding::BASE64.encode(bundle.expose().as_bytes());
     let credential = Secret::new(format!(
         "io.systemd.credential.binary:machined.enrolment={encoded}"
@@ -183,19 +186,19 @@ fn firmware() -> Result<(&'static str, &'static str), Failure> {
         Path::new(code).is_file() && Path::new(variables).is_file()
     };
     FIRMWARE.into_iter().find(there).ok_or_else(|| {
-        Failure::failed("there is no UEFI firmware for virtual machines here")
-            .next("install it: apt install ovmf, or dnf install edk2-ovmf; or leave --firmware out")
+        Failure::failed("no UEFI firmware for QEMU is installed on this host")
+            .next("install the firmware with apt install ovmf or dnf install edk2-ovmf, or omit --firmware")
     })
 }
 
-/// Powers a machine on.
+/// Starts the machine's QEMU process in the background.
 pub(super) async fn start(
     place: &Place,
     machine: &Machine,
     start: &Start<'_>,
 ) -> Result<(), Failure> {
     let mut command = Command::new(QEMU);
-    // A socket's path may have 107 bytes at most: it is named from within the folder.
+    // A socket path is limited to 107 bytes, so use paths relative to the cluster's directory.
     command
         .current_dir(&place.folder)
         .args(start.speed.arguments());
@@ -212,7 +215,8 @@ pub(super) async fn start(
     started
 }
 
-/// QEMU reads a comma as the next option unless it is doubled.
+/// Escapes a path for a QEMU option by doubling its commas, which would otherwise start the next
+/// option.
 fn escaped(path: &Path) -> OsString {
     OsString::from(path.to_string_lossy().replace(',', ",,"))
 }
@@ -224,8 +228,9 @@ fn with(prefix: &str, path: &Path, suffix: &str) -> OsString {
     text
 }
 
-/// Brings an emulated machine's clock back to this host's, which its hardware clock shows: its own time
-/// passes more slowly, and certificates that others make now would not be valid yet.
+/// A systemd unit that keeps setting an emulated machine's clock from its RTC, which follows the
+/// host's clock. The guest's own time runs slower, so newly issued certificates would otherwise not
+/// be valid yet.
 const CLOCK: &str = "[Unit]
 Description=Clock after the hardware clock
 DefaultDependencies=no
@@ -234,7 +239,8 @@ ExecStart=/bin/sh -c 'while sleep 5; do date -u -s @$$(cat /sys/class/rtc/rtc0/s
 Restart=always
 ";
 
-/// The kernel's arguments. An emulated processor speculates on nothing, so nothing guards against it.
+/// Returns the kernel command line. Without KVM, it enables the clock unit and disables CPU
+/// mitigations, because an emulated CPU does not speculate.
 fn appended(arguments: &str, speed: Speed) -> String {
     if speed.kvm {
         return arguments.to_owned();
@@ -242,7 +248,8 @@ fn appended(arguments: &str, speed: Speed) -> String {
     format!("{arguments} mitigations=off systemd.wants=host-clock.service")
 }
 
-/// What the machine is told before boot that is no secret.
+/// Returns the SMBIOS string that passes the clock unit to an emulated machine as a systemd
+/// credential. It contains no secret.
 fn told(speed: Speed) -> Option<String> {
     let unit = data_encoding::BASE64.encode(CLOCK.as_bytes());
     (!speed.kvm).then(|| {
@@ -267,7 +274,7 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
         "-uuid".into(),
         machine.uuid().into(),
         "-machine".into(),
-        // Fewer devices are fewer to look for at boot.
+        // Fewer devices make the boot faster.
         "q35,sata=off,smbus=off,i8042=off,vmport=off".into(),
         "-smp".into(),
         size.cpus
@@ -301,7 +308,8 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
         all.extend(["-smbios".into(), credential.into()]);
     }
     if let Some(port) = start.shared_port {
-        // Over this host's loopback device, at a port that nobody else has.
+        // The machines' network is multicast on this host's loopback interface, on a port reserved
+        // for this cluster.
         let network = format!("socket,id=lan,mcast=239.255.80.79:{port},localaddr=127.0.0.1");
         all.extend([
             "-netdev".into(),
@@ -313,7 +321,8 @@ fn arguments(place: &Place, machine: &Machine, start: &Start<'_>) -> Vec<OsStrin
     all
 }
 
-/// A kernel that it is handed, or firmware that finds one on its disk.
+/// Returns QEMU's boot arguments: either a direct kernel boot, or UEFI firmware that boots from the
+/// disk.
 fn started_by(place: &Place, start: &Start<'_>) -> Result<Vec<OsString>, Failure> {
     if !start.size.firmware {
         return Ok(vec![
@@ -337,7 +346,7 @@ fn started_by(place: &Place, start: &Start<'_>) -> Result<Vec<OsString>, Failure
     ])
 }
 
-/// Ends a machine's QEMU and swtpm processes, if they are running.
+/// Stops a machine's QEMU and swtpm processes, if they are running.
 pub(super) async fn stop(place: &Place) -> Result<(), Failure> {
     process::stop(&place.file("pid"), &place.name).await?;
     place.tpm().stop().await

@@ -1,4 +1,5 @@
-//! `apply-config`.
+//! `machinectl apply-config`: matches config files to machines, applies them, and enrols machines
+//! that have no config yet.
 
 mod together;
 
@@ -22,19 +23,20 @@ use crate::target::{self, Node, Target};
 use crate::time;
 use crate::wait::{self, Goal, Reached};
 
-/// How long a try lasts without `--timeout`, as the machine's own default is.
+/// The default `--timeout` for `--mode try`, after which the config is reverted. It matches the
+/// agent's default.
 const TRY: Duration = Duration::from_secs(300);
-/// How long `--wait` waits without `--timeout`.
+/// The default `--timeout` for `--wait`.
 const WAIT: Duration = Duration::from_secs(900);
 
 struct Applied {
     enrolled: bool,
     answer: ApplyConfigResponse,
-    /// What waiting for it came to, where somebody waited.
+    /// The state that the machine reached, if `--wait` was given.
     reached: Option<Reached>,
 }
 
-/// Applies configs.
+/// Runs `machinectl apply-config`.
 pub(super) async fn run(common: &Common, args: ApplyArgs) -> Result<(), Failure> {
     let documents = documents::read(&args.files, args.secrets.as_deref())?;
     if let Some(code) = &args.code {
@@ -50,24 +52,25 @@ pub(super) async fn run(common: &Common, args: ApplyArgs) -> Result<(), Failure>
         let args = &args;
         async move {
             let document = documents.next();
-            let (target, document) = document.ok_or_else(|| Failure::failed("no document"))?;
+            let (target, document) = document.ok_or_else(|| Failure::failed("no config was found for the target machine"))?;
             one(session, target, document, args).await
         }
     };
     if args.mode == Mode::Try && args.wait && !args.at_once && targets.len() > 1 {
-        let message = "--mode try --wait is for one machine: the first would go back while the last are waited for";
+        let message = "--mode try --wait supports only one machine: the first machine would revert its config while the command waits for the others";
         return Err(Failure::usage(message)
-            .next("try it on one, and apply it to the others; or say --at-once for all together"));
+            .next("try the config on one machine and then apply it to the others, or use --at-once to update all machines in parallel"));
     }
     if !args.dry_run {
         together::read_what_is_written(session, pairs).await?;
     }
-    // What a config restarts is not to be away on all of them at the same time.
+    // Apply to one machine at a time, so that a component that the config restarts is not down
+    // everywhere at once.
     if args.wait && !args.at_once && targets.len() > 1 {
         let done = fleet::one_by_one(targets, work).await;
         show(&args, &done.outcomes, &done.left)?;
         return done.conclude(Some(
-            "when it is well, the same command again: machines that have their config already keep it"
+            "when the failed machine is healthy, run the same command again: machines that already have their config are not changed"
                 .to_owned(),
         ));
     }
@@ -76,8 +79,8 @@ pub(super) async fn run(common: &Common, args: ApplyArgs) -> Result<(), Failure>
     fleet::conclude(outcomes)
 }
 
-/// Which document goes to which machine. A hostname that is not the machine's name is
-/// most often the wrong file.
+/// Matches each config to its target machine by hostname. A hostname that differs from the
+/// machine's name usually means the wrong file, so it is an error unless `rename` is set.
 pub(super) fn pair(
     asked: &[String],
     session: &Session,
@@ -86,7 +89,7 @@ pub(super) fn pair(
 ) -> Result<Vec<(Target, Document)>, Failure> {
     let known = &session.context.nodes;
     let targets = match asked {
-        // Without -n the documents say which machines are meant.
+        // Without -n, the configs' hostnames select the machines.
         [] => {
             let names: Vec<String> = documents.iter().map(Document::hostname).collect();
             if let Some(name) = names
@@ -94,10 +97,10 @@ pub(super) fn pair(
                 .find(|name| !known.iter().any(|n| n.name == **name))
             {
                 return Err(Failure::usage(format!(
-                    "context {} knows no node {name}",
+                    "context {} has no node named {name}",
                     session.context.name
                 ))
-                .next(format!("say where it is: -n {name}=ADDRESS")));
+                .next(format!("specify the machine's address: -n {name}=ADDRESS")));
             }
             target::choose(&names, known)?
         }
@@ -105,11 +108,11 @@ pub(super) fn pair(
     };
     if targets.len() != documents.len() {
         return Err(Failure::usage(format!(
-            "{} documents for {} machines",
+            "got {} configs for {} machines",
             documents.len(),
             targets.len()
         ))
-        .next("each machine needs its own document: hostnames differ"));
+        .next("give one config per machine, because each has its own hostname"));
     }
     if let ([target], [document]) = (targets.as_slice(), documents.as_slice()) {
         check_name(target, known, document, rename)?;
@@ -122,7 +125,7 @@ pub(super) fn pair(
             .position(|doc| doc.hostname() == target.label());
         let index = index.ok_or_else(|| {
             Failure::usage(format!(
-                "none of the documents has the hostname {}",
+                "none of the configs has the hostname {}",
                 target.label()
             ))
         })?;
@@ -139,18 +142,18 @@ pub(super) fn check_name(
 ) -> Result<(), Failure> {
     let hostname = document.hostname();
     let Some(name) = &target.name else {
-        // Two machines of one name take each other's place in the cluster.
+        // Two machines with the same hostname would displace each other in the cluster.
         let other = known.iter().find(|node| node.name == hostname);
         let at = other.and_then(|node| node.address.parse::<Target>().ok());
         return match at.filter(|at| (&at.host, at.port) != (&target.host, target.port)) {
             Some(at) => Err(Failure::refused(format!(
-                "{} is for {hostname}, which the context has at {}, not at {}",
+                "config {} is for {hostname}, whose address in the context is {}, not {}",
                 document.path.display(),
                 at.address(),
                 target.address()
             ))
             .next(format!(
-                "take the right file; if {hostname} is to be there now: -n {hostname}={}",
+                "check that this is the right config file; if {hostname} has moved, use -n {hostname}={}",
                 target.host
             ))),
             None => Ok(()),
@@ -160,10 +163,10 @@ pub(super) fn check_name(
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "{} is for {hostname}, not for {name}",
+        "config {} is for machine {hostname}, not for {name}",
         document.path.display()
     ))
-    .next("take the right file; to rename the machine say --rename"))
+    .next("check that this is the right config file; to rename the machine, add --rename"))
 }
 
 async fn one(
@@ -188,19 +191,20 @@ async fn one(
         let call = machine.apply_config(request(args, stream));
         link.call("apply-config", call).await?
     };
-    // The machine closes this connection itself when it leaves maintenance.
+    // The machine closes this connection when it leaves maintenance mode.
     drop(link);
     finish(session, target, args, answer, enrolled).await
 }
 
-/// Before a machine's first config there is nothing to go back to.
+/// Rejects `--mode try` and `--mode staged` for a machine's first config, because there is no
+/// earlier config to use instead.
 fn for_good(args: &ApplyArgs) -> Result<(), Failure> {
     match args.mode {
         Mode::Auto => Ok(()),
         _ => Err(Failure::usage(
-            "a machine's first config takes effect at once and for good: it has none to go back to",
+            "a machine's first config always takes effect immediately and permanently, because there is no earlier config to revert to",
         )
-        .next("leave out --mode")),
+        .next("omit --mode")),
     }
 }
 
@@ -250,7 +254,7 @@ async fn with_code(
     documents: Vec<Document>,
     code: &str,
 ) -> Result<Outcome<Applied>, Failure> {
-    // No identity is needed to enrol by code, so no context either.
+    // Enrolment by code needs no client certificate, so the context is optional.
     let session = Session::open(common);
     let known = session
         .as_ref()
@@ -258,7 +262,7 @@ async fn with_code(
     let target = target::choose_one(&common.node, known, "apply-config --code CODE")?;
     let [document] = documents.as_slice() else {
         return Err(Failure::usage(
-            "one code is for one machine, so for one document",
+            "an enrolment code belongs to one machine, so --code requires exactly one config",
         ));
     };
     check_name(&target, known, document, args.rename)?;
@@ -288,9 +292,9 @@ pub(super) fn enrol_code(text: &str) -> Result<EnrolmentCode, Failure> {
     if text != "-" {
         return enrol::code(text);
     }
-    let told = |error| Failure::usage(format!("read the code: {error}"));
+    let told = |error| Failure::usage(format!("cannot read the enrolment code: {error}"));
     let mut out = std::io::stderr();
-    write!(out, "code on the machine's console: ").map_err(told)?;
+    write!(out, "enrolment code from the machine's console: ").map_err(told)?;
     out.flush().map_err(told)?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).map_err(told)?;
@@ -319,12 +323,13 @@ fn show(args: &ApplyArgs, outcomes: &[Outcome<Applied>], left: &[Target]) -> Res
             let dash = || "-".to_owned();
             vec![node.label().to_owned(), dash(), dash(), result.to_owned()]
         };
-        // Where they go one after the other, all of them are told of in one place.
+        // If a sequential run stopped early, also list the failed and skipped machines, so that the
+        // table shows them all.
         let failed = outcomes
             .iter()
             .filter(|o| !left.is_empty() && o.result.is_err());
         let failed = failed.map(|o| unknown(&o.target, "failed"));
-        let left = left.iter().map(|target| unknown(target, "not begun"));
+        let left = left.iter().map(|target| unknown(target, "not started"));
         let mut text = table(&header, rows.chain(failed).chain(left));
         for (node, applied) in fleet::good(outcomes) {
             if !applied.answer.diff.is_empty() {
@@ -338,26 +343,26 @@ fn show(args: &ApplyArgs, outcomes: &[Outcome<Applied>], left: &[Target]) -> Res
 fn result(args: &ApplyArgs, applied: &Applied) -> String {
     let answer = &applied.answer;
     if args.dry_run {
-        return "valid; nothing was changed (dry run)".into();
+        return "config is valid; nothing was changed (dry run)".into();
     }
     if answer.revert_at_ms != 0 {
         return format!(
-            "tried until {}; then it goes back: machinectl confirm",
+            "config is applied until {}, then reverted unless you run machinectl confirm",
             time::shown(answer.revert_at_ms)
         );
     }
     match applied.reached {
         Some(Reached::NeedsBootstrap) => {
-            return "in effect; the cluster waits for: machinectl bootstrap".into();
+            return "config applied; to start the cluster, run machinectl bootstrap".into();
         }
         Some(Reached::NextBoot) => {
-            return "in effect, but for what the next boot changes: machinectl status".into();
+            return "config applied, but some settings need a reboot: see machinectl status".into();
         }
         Some(Reached::Goal) | None => {}
     }
     match (applied.enrolled, args.mode, args.wait) {
-        (_, Mode::Staged, _) => "accepted; takes effect at the next boot".into(),
-        (_, _, true) => "in effect".into(),
+        (_, Mode::Staged, _) => "config accepted; takes effect at the next boot".into(),
+        (_, _, true) => "config applied".into(),
         (true, _, _) => "enrolled".into(),
         _ => "accepted".into(),
     }

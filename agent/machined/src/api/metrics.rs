@@ -1,4 +1,5 @@
-//! The machine in numbers, for Prometheus: its own, and etcd's, over the same port and by the same certificates as all else.
+//! Serves Prometheus metrics for the machine and for etcd, on the machine API's port and with the
+//! same client certificates.
 
 use std::sync::Arc;
 
@@ -13,19 +14,19 @@ use machine_node::host::pressure;
 use crate::metrics::{self, FORMAT};
 use crate::status::Board;
 
-/// Where both are.
+/// The HTTP path of the machine's own metrics.
 const OWN: &str = "/metrics";
 const ETCD: &str = "/metrics/etcd";
 
-/// What Go programs write.
+/// The content type of the Prometheus text format, as Go programs such as etcd send it.
 const GO_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Whether whoever asks there speaks plain HTTP and not gRPC.
+/// Whether `path` is a metrics endpoint, which uses plain HTTP instead of gRPC.
 pub(super) fn is_plain(path: &str) -> bool {
     path == OWN || path == ETCD
 }
 
-/// The routes.
+/// Returns the HTTP routes for `/metrics` and `/metrics/etcd`.
 pub(super) fn routes(board: Arc<Board>) -> Router {
     let own = async move || {
         (
@@ -37,7 +38,7 @@ pub(super) fn routes(board: Arc<Board>) -> Router {
         Ok(text) => ([(CONTENT_TYPE, GO_FORMAT)], text).into_response(),
         Err(why) => (
             StatusCode::BAD_GATEWAY,
-            format!("etcd's metrics cannot be read: {why}\n"),
+            format!("cannot read etcd's metrics: {why}\n"),
         )
             .into_response(),
     };

@@ -1,7 +1,7 @@
-//! The machine API: its server, and which role may call what.
+//! The machine API: the gRPC server, its handlers and role-based authorization.
 //!
-//! A machine without a config runs [`maintain`]; one with a config runs [`serve`]. Both take the
-//! same listening socket, so the port never closes in between.
+//! A machine without a config runs [`maintain`]; a configured machine runs [`serve`]. Both use the
+//! same listening socket, so the port stays open during the switch.
 
 pub mod audit;
 pub mod authz;
@@ -48,21 +48,21 @@ use peer::Peer;
 pub use server::bind;
 pub use tls::{Credentials, ServerTls, TlsError};
 
-/// Why the API does not serve.
+/// An error that prevents the machine API from serving.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// No way to present itself.
+    /// The server's TLS configuration could not be built.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// No code could be made.
-    #[error("cannot make an enrolment code")]
+    /// The enrolment code could not be generated.
+    #[error("cannot generate an enrolment code")]
     Code(#[source] machine_pki::PkiError),
-    /// The HTTP/2 server gave up.
-    #[error("the machine API's server failed")]
+    /// The HTTP/2 server stopped with an error.
+    #[error("the machine API server failed")]
     Server(#[from] tonic::transport::Error),
 }
 
-/// A service as the API shows it.
+/// The state of a systemd unit, as the API reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceState {
     /// Full unit name, such as "kubelet.service".
@@ -77,28 +77,29 @@ pub struct ServiceState {
     pub restarts: u32,
 }
 
-/// What a configured machine's API works on.
+/// The components that the API handlers of a configured machine use.
 #[derive(Clone)]
 pub struct Parts {
-    /// Documents and orders.
+    /// Persistent store for configs and operations.
     pub ledger: Arc<Ledger>,
-    /// Status and events.
+    /// The machine's current status and recent events.
     pub board: Arc<Board>,
-    /// Called after each change of the ledger.
+    /// Wakes the reconciler. Called after every change to the ledger.
     pub wake: Wake,
-    /// Effects.
+    /// Performs the API's direct actions on the machine, such as restarting a service.
     pub control: Arc<dyn NodeControl>,
-    /// The order to go down.
+    /// Holds the pending reboot, shutdown, upgrade or reset operation.
     pub orders: Arc<Orders>,
-    /// The cluster's rollout.
+    /// Starts, controls and reports cluster-wide rollouts.
     pub rollouts: Rollouts,
-    /// Where mutating calls are written down.
+    /// The audit log, which records mutating calls.
     pub audit: Audit,
-    /// Where logs come from.
+    /// The systemd journal, from which logs are read.
     pub journal: Journal,
 }
 
-/// Serves the machine API until `stop`. `front` may be exchanged all the while.
+/// Serves the machine API until `stop` is cancelled. The certificates in `server_tls` can be
+/// replaced while the server runs.
 pub async fn serve(
     listener: Arc<TcpListener>,
     front: Arc<ServerTls>,
@@ -113,19 +114,19 @@ pub async fn serve(
     Ok(server::run(listener, front, guard, routes, stop).await?)
 }
 
-/// The peer that [`listen`] put beside the request.
+/// Returns the client that [`listen`] stored in the request's extensions.
 fn peer_of<T>(request: &Request<T>) -> Result<Peer, Status> {
     let peer = request.extensions().get::<Peer>().cloned();
-    peer.ok_or_else(|| Status::internal("the connection is not known"))
+    peer.ok_or_else(|| Status::internal("the request has no information about its client connection"))
 }
 
-/// Runs a mutation to its end even when the caller hangs up or the deadline passes: what is begun
-/// is finished and written down.
+/// Runs a mutating call to completion even if the client disconnects or the deadline passes, so
+/// that every change that was started is finished and audited.
 async fn complete<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::spawn(work).await;
-    done.unwrap_or_else(|e| Err(Status::internal(format!("the work did not end: {e}"))))
+    done.unwrap_or_else(|e| Err(Status::internal(format!("the request handler panicked or was cancelled: {e}"))))
 }
 
 impl From<ServiceState> for v1::Service {

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection, as TLS says it.
+//! The client of an API connection, as identified by the TLS handshake.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -11,39 +11,39 @@ use zeroize::Zeroizing;
 
 use super::authz::Role;
 
-/// The label under which both ends take the bytes that bind a code to their connection.
+/// The TLS exporter label. Client and server both derive keying material with it, to bind an
+/// enrolment code to their connection.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
 
-/// The exporter's length.
+/// The number of bytes of keying material to export from the TLS session.
 pub const EXPORTER_LENGTH: usize = 32;
 
-/// The longest name kept of a certificate; X.520 allows 64 characters.
+/// A certificate's common name is truncated to this many characters. X.520 allows 64.
 const NAME_LIMIT: usize = 128;
 
-/// Who a verified client certificate names.
+/// The identity in a verified client certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The common name.
+    /// The certificate's common name.
     pub name: String,
-    /// The greatest role of its organizations.
+    /// The most privileged role among the certificate's organizations.
     pub role: Option<Role>,
-    /// For a machine of the cluster: what its certificate lets it answer to.
+    /// The certificate's subject alternative names, if the client is a machine of the cluster.
     pub machine: Option<MachineNames>,
-    /// The last second of its certificate, in Unix time.
+    /// When the certificate expires, in Unix seconds.
     pub not_after: i64,
 }
 
-/// The names that a machine's certificate holds.
+/// The subject alternative names in a machine's certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MachineNames {
-    /// DNS names.
     pub dns: BTreeSet<String>,
-    /// Addresses.
     pub ips: BTreeSet<IpAddr>,
 }
 
 impl PeerIdentity {
-    /// Reads a certificate that TLS has verified already.
+    /// Parses a client certificate that TLS has already verified. Returns `None` if it is malformed
+    /// or has no common name.
     pub fn read(certificate: &CertificateDer<'_>) -> Option<Self> {
         let facts = machine_pki::inspect_der(certificate).ok()?;
         let printable = facts.common_name.chars().filter(|c| !c.is_control());
@@ -61,7 +61,7 @@ impl PeerIdentity {
     }
 }
 
-/// A connection's other end. Handlers find it among a request's extensions.
+/// The client of an API connection. Handlers find it in the request's extensions.
 #[derive(Clone)]
 pub struct Peer(Arc<Inner>);
 
@@ -73,7 +73,7 @@ struct Inner {
 }
 
 impl Peer {
-    /// A peer with a certificate has proved itself by it.
+    /// Creates a peer. A peer that presented a client certificate starts out authenticated.
     pub fn new(
         remote: SocketAddr,
         identity: Option<PeerIdentity>,
@@ -88,32 +88,33 @@ impl Peer {
         }))
     }
 
-    /// Its address.
+    /// Returns the client's IP address and port.
     pub fn remote(&self) -> SocketAddr {
         self.0.remote
     }
 
-    /// Who its certificate names; none in enrolment by code.
+    /// Returns the identity in the client's certificate, or `None` if the client enrols with a
+    /// code.
     pub fn identity(&self) -> Option<&PeerIdentity> {
         self.0.identity.as_ref()
     }
 
-    /// Bytes that only the two ends of this very connection know.
+    /// Returns the exported TLS keying material, which only the two ends of this connection know.
     pub fn exporter(&self) -> &[u8] {
         self.0.exporter.as_slice()
     }
 
-    /// Whether it has shown who it is: by certificate, or by the code.
+    /// Whether the client has authenticated, with a certificate or with the enrolment code.
     pub fn proved(&self) -> bool {
         self.0.proved.load(Ordering::Acquire)
     }
 
-    /// Remembers, for this connection only, that the code was right.
+    /// Records, for this connection only, that the client knows the enrolment code.
     pub fn set_proved(&self) {
         self.0.proved.store(true, Ordering::Release);
     }
 
-    /// Its name in the ledger and the audit log.
+    /// Returns the name under which the ledger and the audit log record this client.
     pub fn by(&self) -> String {
         match &self.0.identity {
             Some(identity) => identity.name.clone(),
@@ -122,7 +123,7 @@ impl Peer {
         }
     }
 
-    /// Its role's word in the audit log.
+    /// Returns the name of the client's role for the audit log, or "none".
     pub fn role_word(&self) -> &'static str {
         self.0
             .identity

@@ -1,4 +1,4 @@
-//! The rollout service.
+//! The gRPC handlers that start, inspect, pause, resume and abort a cluster-wide rollout.
 
 pub(super) mod messages;
 
@@ -25,7 +25,8 @@ pub(super) struct Rollouts(pub Parts);
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Rollouts {
-    /// Pausing and aborting succeed even if the audit log cannot be written: a full disk must not keep a rollout running.
+    /// Pauses, resumes or aborts the rollout. Pausing and aborting succeed even if the audit log
+    /// cannot be written: a full disk must not keep a rollout running.
     async fn steer<T>(
         &self,
         request: Request<T>,
@@ -63,9 +64,9 @@ impl RolloutService for Rollouts {
         let mut messages = request.into_inner();
         let first = tokio::time::timeout(SILENCE, messages.message()).await;
         let first =
-            first.map_err(|_| Status::deadline_exceeded("nothing was said of the rollout"))??;
+            first.map_err(|_| Status::deadline_exceeded("timed out waiting for the rollout request"))??;
         let Some(Part::Order(given)) = first.and_then(|first| first.part) else {
-            return Err(Status::invalid_argument("the first message is the order"));
+            return Err(Status::invalid_argument("the first message of the stream must contain the rollout request"));
         };
         let head = given.release.unwrap_or_default();
         let minors =
@@ -103,7 +104,7 @@ impl RolloutService for Rollouts {
         let (tell, answers) = mpsc::channel(16);
         tokio::spawn(async move {
             let record = Record::new(&peer, "StartRollout").object(version.to_string());
-            // Whoever does not keep up misses a line.
+            // A client that reads too slowly misses this progress update.
             let step = |step: &str, percent| {
                 drop(tell.try_send(Ok(v1::StartRolloutResponse {
                     step: step.to_owned(),
@@ -145,7 +146,7 @@ impl RolloutService for Rollouts {
                 gates,
                 ..messages::started(started)
             };
-            // Whoever has gone does not hear it.
+            // The send fails only if the client has disconnected.
             let _ = tell.send(started.map(answer)).await;
         });
         Ok(Response::new(ReceiverStream::new(answers).boxed()))
@@ -185,7 +186,7 @@ impl RolloutService for Rollouts {
         request: Request<v1::GetReleaseRequest>,
     ) -> RpcResult<Self::GetReleaseStream> {
         let release = self.0.rollouts.kept.open(&request.get_ref().digest);
-        let release = release.ok_or_else(|| Status::not_found("it is not there"))?;
+        let release = release.ok_or_else(|| Status::not_found("this machine has no cached release with the requested digest"))?;
         Ok(Response::new(release.stream().map(Ok).boxed()))
     }
 }

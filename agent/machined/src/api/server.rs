@@ -1,4 +1,4 @@
-//! HTTP/2 over accepted connections: limits and the end.
+//! The machine API's HTTP/2 server: connection limits and graceful shutdown.
 
 use std::io;
 use std::sync::Arc;
@@ -16,24 +16,26 @@ use super::deadline::Deadline;
 use super::listen;
 use super::tls::ServerTls;
 
-/// How often a silent connection is asked whether it lives, and how long it may think.
+/// The interval between HTTP/2 keepalive pings, and the timeout for the reply.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(20));
 
-/// Calls on one connection at once.
+/// The maximum number of concurrent calls on one connection.
 const STREAMS: u32 = 32;
 
-/// Bytes of request headers.
+/// The maximum total size of a request's headers.
 const HEADERS: u32 = 16 * 1024;
 
-/// Bytes a client may send ahead, per call and per connection: enough that a document does not wait
-/// for round trips, little enough that idle clients hold little memory.
+/// HTTP/2 flow-control windows in bytes, per call and per connection. They are large enough to
+/// upload a config without waiting for round trips, and small enough that idle clients hold little
+/// memory.
 const STREAM_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 
-/// How long calls under way may take to finish once the server is told to stop.
+/// How long calls in progress may take to finish after the server is asked to stop.
 pub(super) const DRAIN: Duration = Duration::from_secs(5);
 
-/// Opens the API's port on every address, IPv4 and IPv6; IPv4 alone where there is no IPv6.
+/// Listens on `port` on all IPv4 and IPv6 addresses. Falls back to IPv4 only if IPv6 is
+/// unavailable.
 pub async fn bind(port: u16) -> io::Result<Arc<TcpListener>> {
     let listener = match TcpListener::bind((std::net::Ipv6Addr::UNSPECIFIED, port)).await {
         Ok(listener) => listener,
@@ -43,7 +45,8 @@ pub async fn bind(port: u16) -> io::Result<Arc<TcpListener>> {
     Ok(Arc::new(listener))
 }
 
-/// Serves until `stop`, then lets calls under way finish for [`DRAIN`] and ends what is left.
+/// Serves until `stop` is cancelled. Calls in progress then get [`SHUTDOWN_GRACE_PERIOD`] to finish
+/// before their connections are closed.
 pub(super) async fn run(
     listener: Arc<TcpListener>,
     front: Arc<ServerTls>,
@@ -52,7 +55,7 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let kill = CancellationToken::new();
-    // Whichever way this ends, also by being dropped, no connection outlives it.
+    // Close all connections when this function returns or its future is dropped.
     let _end = kill.clone().drop_guard();
     let (ready, connections) = mpsc::channel(1);
     let accepting = listen::accept(listener, front, ready, stop.clone(), kill);

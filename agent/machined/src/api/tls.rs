@@ -1,4 +1,4 @@
-//! TLS 1.3 for the API's side of a connection, exchangeable while it serves.
+//! The machine API's TLS 1.3 server configuration, which can be replaced while the server runs.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -12,39 +12,39 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::validity::Validity;
 use crate::status::Board;
 
-/// Why the API cannot present itself.
+/// An error in building the machine API's TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A PEM text does not hold what it should.
-    #[error("cannot read the {what}: {why}")]
+    /// A PEM certificate or key could not be parsed.
+    #[error("cannot parse the PEM of the {what}: {why}")]
     Pem {
-        /// Which text.
+        /// The name of the certificate or key, such as "machine API key".
         what: &'static str,
-        /// What is wrong with it.
+        /// The parser's error message.
         why: String,
     },
-    /// The parts do not make a server.
+    /// rustls rejected the certificates, the key or the protocol settings.
     #[error("cannot set up TLS for the machine API")]
     Setup(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The certificate for enrolment by code could not be made.
-    #[error("cannot make a certificate for enrolment")]
+    /// The temporary server certificate for enrolment by code could not be generated.
+    #[error("cannot generate a temporary server certificate for enrolment")]
     Ephemeral(#[source] machine_pki::PkiError),
 }
 
-/// What a server shows and whom it lets in.
+/// The server's certificate and key, and the CA that client certificates must chain to.
 pub struct Credentials {
-    /// Its certificate, PEM; a chain is sent as it stands.
+    /// The server certificate in PEM format. A chain is sent unchanged.
     pub certificate_pem: String,
-    /// The certificate's key.
+    /// The private key of the server certificate.
     pub key: Secret,
-    /// Clients need a certificate of this authority. `None`: clients are not asked for one, which
-    /// only enrolment by code does.
+    /// The CA that must have issued client certificates. If `None`, clients are not asked for a
+    /// certificate; only enrolment by code does that.
     pub client_authority_pem: Option<String>,
 }
 
 impl Credentials {
-    /// A certificate that says nothing of who the machine is, for one run of enrolment by code:
-    /// there the code, bound to the connection, is what proves both ends.
+    /// Generates a temporary, anonymous server certificate for enrolment by code. The code is bound
+    /// to the TLS connection and authenticates both ends, so the certificate does not need to.
     pub fn ephemeral(now: std::time::SystemTime) -> Result<Self, TlsError> {
         let name = "machined-enrolment".to_owned();
         let request = LeafRequest {
@@ -86,33 +86,35 @@ impl Credentials {
         };
         let mut config = builder.with_single_cert(chain, key).map_err(setup)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // No resumption: each connection shows its certificate anew, so that an exchanged
-        // authority holds for everybody, and an exporter belongs to one handshake.
+        // Disable session resumption. Every connection then presents its certificate again, so a
+        // replaced CA applies to all clients, and exported keying material belongs to exactly one
+        // handshake.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(config)
     }
 }
 
-/// How long the certificate of one enrolment lasts. Nobody checks it, and a machine may wait for
-/// its config for long.
+/// The lifetime of the temporary enrolment certificate. Clients do not check it, and a machine may
+/// wait a long time for its config.
 const EPHEMERAL: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
 
-/// The server's present TLS configuration. A handshake takes the one of the moment; established
-/// connections keep theirs.
+/// The server's replaceable TLS configuration. Each handshake uses the current configuration;
+/// established connections are not affected by a change.
 pub struct ServerTls {
     present: RwLock<Arc<ServerConfig>>,
     board: Arc<Board>,
 }
 
 impl ServerTls {
-    /// Starts with these credentials. `board`: where a doubt about the clock goes.
+    /// Builds the TLS configuration from `credentials`. If a client certificate suggests that this
+    /// machine's clock is wrong, a condition is set on `board`.
     pub fn new(credentials: &Credentials, board: Arc<Board>) -> Result<Self, TlsError> {
         let present = RwLock::new(Arc::new(credentials.server_config(&board)?));
         Ok(Self { present, board })
     }
 
-    /// Exchanges them for new connections; on an error the old ones stay.
+    /// Replaces the credentials for new connections. On error, the old credentials stay in use.
     pub fn replace(&self, credentials: &Credentials) -> Result<(), TlsError> {
         let fresh = Arc::new(credentials.server_config(&self.board)?);
         *self.present.write().unwrap_or_else(PoisonError::into_inner) = fresh;
@@ -129,7 +131,7 @@ fn verifier(
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("machine authority", authority_pem)? {
+    for certificate in certificates("machine CA", authority_pem)? {
         roots.add(certificate).map_err(setup)?;
     }
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
@@ -147,7 +149,7 @@ fn certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'sta
     if found.is_empty() {
         Err(TlsError::Pem {
             what,
-            why: "it holds no certificate".to_owned(),
+            why: "the PEM text contains no certificate".to_owned(),
         })
     } else {
         Ok(found)

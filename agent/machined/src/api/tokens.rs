@@ -1,4 +1,4 @@
-//! Bootstrap tokens: made, listed, taken away.
+//! Creates, lists and deletes the bootstrap tokens with which nodes join the cluster.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,7 +22,8 @@ fn status(error: TokenError) -> Status {
     }
 }
 
-/// The token asked for, if it may be made here.
+/// Validates a `CreateToken` request and builds the token, with a random value if the request has
+/// none. Fails on a worker.
 pub(super) fn asked(
     bundle: &Bundle,
     request: v1::CreateTokenRequest,
@@ -33,7 +34,7 @@ pub(super) fn asked(
         (true, 0) => None,
         (true, _) => {
             return Err(Status::invalid_argument(
-                "lifetime_seconds and never_expires exclude each other",
+                "lifetime_seconds and never_expires are mutually exclusive",
             ));
         }
         (false, 0) => Some(now + TOKEN_LIFETIME),
@@ -49,13 +50,13 @@ pub(super) fn asked(
         .map_err(|fault| Status::invalid_argument(fault.to_string()))
 }
 
-/// Makes it; when this returns, the cluster keeps it.
+/// Creates the bootstrap token. On success, the token is stored in the cluster.
 pub(super) async fn create(
     control: &dyn NodeControl,
     bundle: &Bundle,
     token: &BootstrapToken,
 ) -> Result<v1::CreateTokenResponse, Status> {
-    // First what may fail without having done anything.
+    // Do this first, so that a failure leaves no token behind.
     let ca_hashes = ca_hashes(bundle)?;
     control
         .create_token(token.id().to_owned(), token.object())
@@ -76,26 +77,26 @@ pub(super) async fn create(
     })
 }
 
-/// What a node that this agent does not run on misses of the cluster.
+/// Returns warnings about cluster features that are unavailable to a joining node that does not run
+/// machined.
 fn missed(config: &MachineConfig) -> Vec<String> {
     let mut missed = Vec::new();
     if *config.component_source() == ComponentSource::Embedded {
         missed.push(
-            "cluster.image is embedded: a node without this system's image has no kube-proxy, and reaches no service"
+            "cluster.image is embedded: a node without the machined OS image cannot run kube-proxy, so it cannot reach any Service"
                 .to_owned(),
         );
     }
     if config.network_addon().is_built_in() {
         missed.push(
-            "cluster.networkAddon is the built-in bridge: a node without this agent has no pod network, and is not \
-             Ready until somebody gives it one"
+            "cluster.networkAddon is the built-in bridge: a node without the machined agent has no pod network, and stays NotReady until you install one"
                 .to_owned(),
         );
     }
     missed
 }
 
-/// Those that the cluster has.
+/// Lists the cluster's bootstrap tokens.
 pub(super) async fn list(
     control: &dyn NodeControl,
     bundle: &Bundle,
@@ -107,23 +108,24 @@ pub(super) async fn list(
     })
 }
 
-/// Takes one away; when this returns, it opens nothing any more.
+/// Deletes a bootstrap token. On success, the token no longer authenticates.
 pub(super) async fn delete(
     control: &dyn NodeControl,
     bundle: &Bundle,
     id: &str,
 ) -> Result<(), Status> {
     control_plane(bundle)?;
-    // Also of a whole token, which is not to be repeated.
+    // The message does not quote `id`, because the caller may have passed a whole token, which is
+    // secret.
     if !is_token_id(id) {
         return Err(Status::invalid_argument(
-            "a token's id is its first six characters, of a-z and 0-9",
+            "invalid token ID: the ID is the first six characters of the token, all from a-z and 0-9",
         ));
     }
     control.delete_token(id.to_owned()).await.map_err(status)
 }
 
-/// How the audit log calls it.
+/// Returns the token's name for the audit log. An invalid ID is left out.
 pub(super) fn object(id: &str) -> String {
     if is_token_id(id) {
         format!("token {id}")
@@ -137,19 +139,20 @@ fn control_plane(bundle: &Bundle) -> Result<(), Status> {
         Ok(())
     } else {
         Err(Status::failed_precondition(
-            "only a control plane machine has to do with tokens: ask a control plane machine",
+            "bootstrap tokens are managed on control planes: send the request to a control plane machine",
         ))
     }
 }
 
-/// What kubeadm pins: the public key of each certificate that vouches for the cluster's API.
+/// Returns the SHA-256 hash of each Kubernetes CA certificate's public key, in the format that
+/// `kubeadm join` pins.
 fn ca_hashes(bundle: &Bundle) -> Result<Vec<String>, Status> {
     let secrets = bundle.secrets.as_ref();
     let authority = secrets.and_then(|secrets| secrets.kubernetes_ca.as_ref());
     let pem = authority.map(|authority| authority.certificate.as_str());
     let pem =
-        pem.ok_or_else(|| Status::failed_precondition("the cluster's secrets are not here"))?;
-    let unreadable = || Status::internal("the Kubernetes authority's certificate cannot be read");
+        pem.ok_or_else(|| Status::failed_precondition("this machine does not have the cluster's Kubernetes CA in its secrets"))?;
+    let unreadable = || Status::internal("cannot parse the Kubernetes CA certificate");
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .map(|certificate| {
             let certificate = certificate.map_err(|_| unreadable())?;
@@ -159,7 +162,8 @@ fn ca_hashes(bundle: &Bundle) -> Result<Vec<String>, Status> {
         .collect()
 }
 
-/// As the Secret has it: in whole seconds.
+/// Converts an expiry time to Unix milliseconds, rounded down to whole seconds as in the token's
+/// Secret.
 fn written(expires: SystemTime) -> i64 {
     let since = expires.duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).map_or(i64::MAX, |seconds| seconds.saturating_mul(1000))

@@ -1,6 +1,8 @@
-//! A client of ours whose certificate is not valid by this machine's clock: that says as much
-//! about the clock as about the certificate. Without it a machine whose clock is ahead would
-//! refuse everybody and say nothing.
+//! Detects a wrong system clock from rejected client certificates.
+//!
+//! If a certificate from the machine CA appears expired or not yet valid, the cause may be this
+//! machine's clock. Without this check, a machine whose clock is ahead would reject every client
+//! and report nothing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,15 +17,17 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use crate::clock::day;
 use crate::status::Board;
 
-/// Asks another verifier, and tells the board what a refusal says of the clock.
+/// Wraps a client certificate verifier, and sets a condition on the status board if a rejection
+/// suggests that this machine's clock is wrong.
 pub(super) struct Validity {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     pub(super) board: Arc<Board>,
 }
 
 impl Validity {
-    // The error's own check of dates comes before that of signatures: a stranger's certificate says
-    // nothing. Ours is one that this authority vouches for on a day of its own.
+    // Dates are checked before signatures, so an expiry error may be about any stranger's
+    // certificate. Report it only if the certificate verifies against the machine CA at the start
+    // of its own validity period.
     fn doubt(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -38,14 +42,13 @@ impl Validity {
             .ok()?;
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let why = if now < facts.not_before {
-            "the clock is behind"
+            "this machine's clock is behind"
         } else {
-            "either it is old, or the clock is ahead"
+            "either the client certificate has expired, or this machine's clock is ahead"
         };
         let date = |seconds: i64| day(seconds.saturating_mul(1000));
         let message = format!(
-            "it says {}, and {} came with a certificate of this machine's authority that is valid \
-             from {} to {}: {why}",
+            "the system clock reads {}, but client {} presented a certificate from the machine CA that is valid from {} to {}: {why}",
             date(now),
             facts.common_name,
             date(facts.not_before),
@@ -71,7 +74,8 @@ impl ClientCertVerifier for Validity {
             .verifier
             .verify_client_cert(end_entity, intermediates, now);
         match &verified {
-            // Somebody's is valid: what was said before was about that certificate.
+            // A valid certificate shows that the earlier rejection was caused by that certificate,
+            // not by the clock.
             Ok(_) => self.board.set_conditions(Source::Client, Vec::new()),
             Err(Error::InvalidCertificate(
                 C::Expired

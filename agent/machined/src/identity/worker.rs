@@ -1,5 +1,8 @@
-//! A worker's identity: what it was enrolled with at first; then a longer-lived
-//! one whose key was made here, kept on disk; and of those the day's certificate.
+//! A worker's machine API certificates.
+//!
+//! A worker starts with the identity that it received at enrolment. It replaces that with a
+//! long-lived identity whose key is generated locally and stored on disk. With either identity, it
+//! requests short-lived server certificates from a control plane.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -17,9 +20,10 @@ use machined_proto::v1::CertificatePurpose;
 use super::{credentials, secrets};
 use crate::api::Credentials;
 
-/// What the API shows until a control plane machine has signed: the kept identity
-/// or the enrolled one. With neither, a certificate nobody believes: the agent
-/// must go on working, and its console and journal say what is missing.
+/// Returns the credentials to serve with until a control plane signs a server certificate: the
+/// stored identity or the one from enrolment. If neither is usable, returns an untrusted temporary
+/// certificate, so that the agent keeps running and can report the problem on the console and in
+/// the journal.
 pub(super) fn first(entry: &Entry, kept: &Path) -> anyhow::Result<Credentials> {
     let secrets = secrets(entry)?;
     match own(entry, secrets, kept, SystemTime::now()) {
@@ -31,7 +35,8 @@ pub(super) fn first(entry: &Entry, kept: &Path) -> anyhow::Result<Credentials> {
     }
 }
 
-/// Asks for kubelet's certificate and puts it into its folder.
+/// Requests kubelet's client certificate from a control plane and writes it to kubelet's PKI
+/// directory.
 pub(super) async fn ask_for_kubelet(
     entry: &Entry,
     kept: &Path,
@@ -42,11 +47,12 @@ pub(super) async fn ask_for_kubelet(
     let name = entry.bundle.config.hostname().as_str();
     let signed = signer::sign(&link, name, CertificatePurpose::KubeletClient).await?;
     kubelet::keep(folder, name, &signed, SystemTime::now())
-        .with_context(|| format!("keep kubelet's certificate in {}", folder.display()))
+        .with_context(|| format!("cannot write kubelet's client certificate to {}", folder.display()))
 }
 
-/// Asks for the day's certificate, and for a new identity when the kept one is
-/// a month old or was not made here: so a machine may be off for eleven.
+/// Requests a short-lived server certificate from a control plane. Also renews the worker's
+/// identity if it is a month old or came from enrolment, so that the machine can be powered off for
+/// eleven months.
 pub(super) async fn ask(
     entry: &Entry,
     kept: &Path,
@@ -64,7 +70,7 @@ pub(super) async fn ask(
     let fresh = signer::sign(&link, name, CertificatePurpose::MachineApi).await?;
     anyhow::ensure!(
         fits(&fresh, secrets, name),
-        "{} signed something else than was asked for",
+        "control plane {} returned a certificate that does not match the request",
         link.at
     );
     Ok(credentials(secrets, fresh.certificate, fresh.key))
@@ -81,8 +87,8 @@ async fn connect(
     Ok((signer::connect(at, secrets, &own).await?, own))
 }
 
-/// The kept identity while it is good, else the enrolled one. The enrolled one is
-/// tried even when it looks expired: the clock may be what is wrong.
+/// Returns the stored identity if it is valid, otherwise the identity from enrolment. An identity
+/// that appears expired is still tried, because the clock may be wrong.
 fn own(
     entry: &Entry,
     secrets: &ClusterSecrets,
@@ -93,7 +99,8 @@ fn own(
     let good = |own: &MachineIdentity| fits(own, secrets, name);
     let kept = load(kept).filter(good);
     let enrolled = secrets.machine_identity.clone().filter(good);
-    // A newer enrolled one was sent on purpose, perhaps with other names.
+    // Prefer a newer identity from the config: it was sent deliberately, possibly with different
+    // names.
     let later = |own: &MachineIdentity| inspect(&own.certificate).map_or(0, |f| f.not_before);
     let newest = match (kept, enrolled) {
         (Some(kept), Some(enrolled)) if later(&enrolled) > later(&kept) => {
@@ -119,11 +126,11 @@ fn is_old(certificate: &str, now: SystemTime) -> bool {
     end.is_none_or(|end| !is_current(certificate, end))
 }
 
-// One file, so that certificate and key are never of two generations.
+// Certificate and key share one file, so that they are always replaced together.
 fn keep(path: &Path, own: &MachineIdentity) -> anyhow::Result<()> {
     let text = Secret::new(format!("{}{}", own.certificate, own.key.expose()));
     durable::replace(path, text.expose().as_bytes(), 0o600)
-        .map_err(|e| anyhow::anyhow!("keep this machine's identity in {}: {e}", path.display()))
+        .map_err(|e| anyhow::anyhow!("cannot store this machine's identity in {}: {e}", path.display()))
 }
 
 fn load(path: &Path) -> Option<MachineIdentity> {

@@ -1,4 +1,4 @@
-//! Whether a cluster may begin on this machine: never a second one.
+//! Preflight checks for `machinectl bootstrap`, which prevent it from creating a second cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,54 +13,53 @@ use machine_plan::order::EtcdVerb;
 use super::NodeControl;
 use super::etcd::STABILITY_RETRY;
 
-/// How long a machine may take to make its certificates: less than a client waits for its answer (30 s), which
-/// would take a bootstrap that happens later for one that was refused.
+/// How long to wait for the machine to issue its etcd client certificates. This must be less than
+/// the client's 30 s timeout, or the client would take a late bootstrap for a refused one.
 const CERTIFICATES: Duration = Duration::from_secs(20);
 
 impl NodeControl {
-    /// See [`crate::api::NodeControl::may_bootstrap`].
+    /// Checks that this machine can bootstrap the cluster: it has no etcd data or membership, and
+    /// no other machine has bootstrapped already.
     pub(super) async fn may_begin(&self) -> Result<(), String> {
         if let Ok(Some(order)) = self.ledger.etcd_order()
             && order.done
             && order.verb == EtcdVerb::Leave
         {
             return Err(format!(
-                "this machine left etcd by order ({}), and begins nothing until it may join again: \
-                 machinectl etcd join, then bootstrap",
+                "this machine left etcd in operation {}, and cannot bootstrap until it is allowed to join again: run machinectl etcd join, then bootstrap",
                 order.id
             ));
         }
-        // The same order again is no second one.
+        // Repeating a bootstrap request does not create a second cluster.
         if matches!(self.ledger.bootstrap_order(), Ok(Some(_))) {
             return Ok(());
         }
         if let Ok(Some(kept)) = self.ledger.membership() {
             return Err(format!(
-                "this machine is member {} of a cluster's etcd: bring another member up, and it \
-                 joins again",
+                "this machine is already etcd member {} of a cluster: start another member, and this machine will rejoin",
                 kept.id
             ));
         }
         let entry = self.ledger.current();
         let config = entry.as_ref().map(|entry| &entry.bundle.config);
         if config.is_some_and(MachineConfig::etcd_is_elsewhere) {
-            // What is in its own folder is not its cluster's.
+            // The cluster uses an external etcd, so any local etcd data is irrelevant.
             return self.nobody_has_begun().await;
         }
         let node = config.is_none_or(|config| config.role().has_node());
         match files::has_etcd_member() {
             Probe::Absent if !node => self.no_member_has_begun().await,
             Probe::Absent => self.nobody_has_begun().await,
-            Probe::Seen(()) => Err("this machine's etcd has data already: \
-                it belongs to a cluster, and a bootstrap would make a second one"
+            Probe::Seen(()) => Err("this machine already has etcd data: it belongs to a cluster, and a bootstrap would create a second cluster"
                 .to_owned()),
             Probe::Unreadable(why) => Err(format!(
-                "cannot tell whether this machine's etcd has data: {why}"
+                "cannot determine whether this machine has etcd data: {why}"
             )),
         }
     }
 
-    // No API server of this machine runs yet: who answers at the endpoint is a peer.
+    // This machine's API server is not running yet, so any response at the endpoint comes from
+    // another machine.
     async fn nobody_has_begun(&self) -> Result<(), String> {
         let Some(entry) = self.ledger.current() else {
             return Ok(());
@@ -69,8 +68,7 @@ impl NodeControl {
         let nobody_serves = async {
             match &entry.bundle.secrets {
                 Some(secrets) if endpoint::answers(config, secrets).await => Err(format!(
-                    "this cluster has begun already: its API server answers at {}, \
-                     and a bootstrap here would make a second one",
+                    "the cluster is already bootstrapped: its API server responds at {}, and a bootstrap on this machine would create a second cluster",
                     config.control_plane_endpoint()
                 )),
                 _ => Ok(()),
@@ -81,21 +79,22 @@ impl NodeControl {
         serves.and(named).and(shared)
     }
 
-    /// Of a machine of role `etcd`, which has no API server to ask: none of the members that it is told of
-    /// answers, with or without a quorum.
+    /// Checks that none of the configured etcd members responds, with or without quorum. Used on
+    /// machines with role `etcd`, which have no API server to query.
     async fn no_member_has_begun(&self) -> Result<(), String> {
         may_ask().await?;
         let seen = EtcdClient::default().look(&self.others().await?).await;
         none_begun(seen.members.first().map(|first| first.member.shown()))
     }
 
-    /// The same of a control plane, of those that its config names. Whoever is reached has begun, also one that
-    /// has lost its quorum and cannot say anything else; whoever is not there keeps nobody from beginning.
+    /// Checks that etcd is not running on any other control plane listed in the config. A reachable
+    /// member blocks the bootstrap even if it has lost quorum; an unreachable control plane does
+    /// not.
     async fn nobody_named_has_begun(&self, config: &MachineConfig) -> Result<(), String> {
         let own = self.own_member().map(|(own, _)| own);
         let named = config.control_planes().iter().copied();
         let named: BTreeSet<_> = named.filter(|ip| Some(*ip) != own).collect();
-        // An etcd that is elsewhere has certificates of its own, and its own machines.
+        // An external etcd has its own certificates and runs on its own machines.
         if named.is_empty() || own.is_none() {
             return Ok(());
         }
@@ -104,7 +103,8 @@ impl NodeControl {
     }
 }
 
-/// Without certificates nobody can be asked, and nobody's silence would be heard.
+/// Waits until this machine has etcd client certificates. Without them, every member would wrongly
+/// appear unreachable.
 async fn may_ask() -> Result<(), String> {
     let made = async {
         while !EtcdClient::default().may_ask() {
@@ -114,7 +114,7 @@ async fn may_ask() -> Result<(), String> {
     let made = tokio::time::timeout(CERTIFICATES, made).await;
     made.map_err(|_| {
         format!(
-            "this machine has no certificates to ask other members with, after {} s: see machinectl status",
+            "this machine still has no client certificates to query other etcd members after {} s: see machinectl status",
             CERTIFICATES.as_secs()
         )
     })
@@ -123,8 +123,7 @@ async fn may_ask() -> Result<(), String> {
 fn none_begun(member: Option<&str>) -> Result<(), String> {
     member.map_or(Ok(()), |member| {
         Err(format!(
-            "this cluster's etcd has begun already: {member} is a member of it, and a bootstrap here would \
-             make a second one"
+            "the cluster's etcd is already bootstrapped: {member} is a member, and a bootstrap on this machine would create a second cluster"
         ))
     })
 }

@@ -1,4 +1,4 @@
-//! What etcd holds, and whether a cluster may begin.
+//! Implements the API's actions on etcd's data: snapshots, backups, recovery checks and bootstrap.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -63,7 +63,7 @@ impl EtcdData for NodeControl {
                     .ledger
                     .forget_bootstrap()
                     .map_err(|e| machine_node::error::chain(&e)),
-                // It has been carried out, or nobody can tell.
+                // The bootstrap has already created etcd data, or that cannot be determined.
                 _ => Ok(()),
             }
         }

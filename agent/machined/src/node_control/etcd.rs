@@ -1,4 +1,5 @@
-//! What is asked about etcd before something is done to it.
+//! Queries etcd's members and the maintenance lock, to check that a restart, a reboot or a
+//! membership change is safe.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,25 +25,27 @@ use tokio::time::Instant;
 
 use super::NodeControl;
 
-/// How long the cluster's API is asked who else is there.
+/// The timeout for listing the other control planes through the Kubernetes API.
 const OTHERS: Duration = Duration::from_secs(5);
 
-/// For how long a machine that is to go down asks again where what keeps it may be over in a moment: an election,
-/// a member that stalls or has just started, a turn that changes hands.
+/// How long a machine that is about to go down retries the maintenance lock while the obstacle may
+/// be transient: a leader election, a member that stalls or has just started, or a lock handover.
 const STABILITY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// For how long a member is taken out again and again: where it led, nobody answers before the others have a new
-/// leader, and then it may be out already. `machinectl` waits for 30 s.
+/// How long to retry the removal of an etcd member. If it was the leader, requests fail until a new
+/// leader is elected, and by then the member may already be removed. `machinectl` waits for 30 s.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often all three are looked at.
+/// The delay between retries while waiting for the maintenance lock, a new etcd leader or etcd's
+/// certificates.
 pub(super) const STABILITY_RETRY: Duration = Duration::from_millis(250);
 
-/// etcd's argument for what its database may grow to, in bytes.
+/// The etcd flag that sets the maximum database size in bytes.
 const QUOTA: &str = "quota-backend-bytes";
 
 impl NodeControl {
-    /// Where this machine's member of etcd is, if it should have one: its address and peer URL.
+    /// Returns the IP address and peer URL of this machine's etcd member, or `None` if the config
+    /// gives it no member.
     pub(super) fn own_member(&self) -> Option<(IpAddr, String)> {
         let entry = self.ledger.current()?;
         let config = &entry.bundle.config;
@@ -52,8 +55,9 @@ impl NodeControl {
             .then(|| (own, machine_plan::render::etcd_peer_url(own)))
     }
 
-    /// Whether this machine's member is a unit, and the others can do without it for a moment. It takes
-    /// no turn for that, but none is another's.
+    /// Checks that etcd runs as a systemd unit here, and that the cluster keeps quorum while it
+    /// restarts. The restart does not take the maintenance lock, but no other machine may hold the
+    /// lock.
     pub(super) async fn may_restart_etcd(&self) -> Result<(), String> {
         let entry = self.ledger.current();
         let unit = entry.is_some_and(|entry| {
@@ -70,17 +74,17 @@ impl NodeControl {
             kept.map_err(|kept| format!("cannot restart {ETCD}: {}", kept.why()))
         } else {
             Err(format!(
-                "cannot restart {ETCD}: no member of etcd is a unit here"
+                "cannot restart {ETCD}: etcd does not run as a systemd unit on this machine"
             ))
         }
     }
 
-    /// Where members may be asked: here, where this machine remembers some, and where its last look
-    /// saw some.
+    /// Returns the addresses at which to query etcd: this machine, the members stored in the
+    /// ledger, and those seen in the last reconcile pass.
     pub(super) fn voters(&self) -> Result<BTreeSet<IpAddr>, String> {
         let (own, own_url) = self
             .own_member()
-            .ok_or("this machine is to have no member of etcd: ask one that has")?;
+            .ok_or("this machine is not configured to run an etcd member: send the request to a machine that is")?;
         let mut at = BTreeSet::from([own]);
         if let Ok(Some(joined)) = self.ledger.membership() {
             at.extend(cluster::remembered(&joined, &own_url));
@@ -93,7 +97,8 @@ impl NodeControl {
         Ok(at)
     }
 
-    // The same without this machine, and with those that the config or the cluster's API knows.
+    // Returns the addresses of the other machines that may run etcd, from the known members, the
+    // config and the Kubernetes API.
     pub(super) async fn others(&self) -> Result<BTreeSet<IpAddr>, String> {
         let mut at = self.voters()?;
         if let Some(entry) = self.ledger.current() {
@@ -120,13 +125,13 @@ impl NodeControl {
     pub(super) async fn listed(&self, at: BTreeSet<IpAddr>) -> Result<Vec<Member>, String> {
         match EtcdClient::default().members(&at).await {
             Probe::Seen(members) => Ok(members),
-            Probe::Unreadable(why) => Err(format!("no member of etcd answers: {why}")),
-            Probe::Absent => Err("no member of etcd is known".to_owned()),
+            Probe::Unreadable(why) => Err(format!("no etcd member responds: {why}")),
+            Probe::Absent => Err("no etcd member is known".to_owned()),
         }
     }
 
-    /// Every member's own words. What its database may grow to an etcd before 3.6 does not say: it is as it was
-    /// told to be.
+    /// Queries the status of every etcd member. etcd before 3.6 does not report its database quota,
+    /// so the configured value is filled in.
     pub(super) async fn etcd_seen(&self) -> Result<EtcdSeen, String> {
         let mut etcd = EtcdClient::default().look(&self.voters()?).await;
         let entry = self.ledger.current();
@@ -160,8 +165,9 @@ impl NodeControl {
         self.listed(self.others().await?).await
     }
 
-    // Which member this machine's is, and what that says, wherever it listens by now. One that does not
-    // answer is missed already; so is one that there is not.
+    // Queries the local etcd member, on the node IP and on loopback, for its ID, the member list
+    // and the maintenance lock. Returns `None` if it does not respond or does not exist; the
+    // cluster then already runs without it.
     async fn own_word(&self) -> Option<(MemberId, Vec<Member>, Probe<LockSeen>)> {
         let (_, own_url) = self.own_member()?;
         let MembersReport {
@@ -181,7 +187,7 @@ impl NodeControl {
         Some((own, members, maintenance_lock))
     }
 
-    // Only who is silent for longer than a moment is missed already.
+    // A member counts as already down only if it has been unreachable for more than a moment.
     fn has_been_silent(&self) -> Result<(), MustStay> {
         let Some(last) = self.board.intermediates() else {
             return Ok(());
@@ -189,9 +195,9 @@ impl NodeControl {
         let joined = self.ledger.membership().ok().flatten();
         let lately = joined.is_some_and(|joined| last.observed.heard_lately(joined.id));
         if lately && last.desired.has_company() {
-            // The minute begins with a look that hears nobody.
+            // The one-minute wait starts with a reconcile pass in which no member responds.
             self.wake.wake();
-            let why = format!("{}: ask again in a minute", maintenance_lock::FALTER);
+            let why = format!("{}: try again in a minute", maintenance_lock::FALTER);
             Err(MustStay::Unclear(why))
         } else {
             Ok(())
@@ -203,7 +209,8 @@ impl NodeControl {
         own.into_iter().chain(LOOPBACK).collect()
     }
 
-    /// Takes out a member that may have led until a moment ago.
+    /// Removes an etcd member. Retries for a while, because the member may just have been the
+    /// leader.
     pub(super) async fn take_out(&self, member: (MemberId, &str)) -> Result<(), String> {
         let end = Instant::now() + NEW_LEADER_TIMEOUT;
         loop {
@@ -217,7 +224,8 @@ impl NodeControl {
         }
     }
 
-    /// Takes this machine's turn, or says why it may not be away.
+    /// Takes the maintenance lock for this machine, or returns the reason why the machine must not
+    /// go down now.
     pub(super) async fn may_be_away(&self, purpose: Purpose) -> Result<(), String> {
         let ordered = now_ms();
         let moment = Instant::now() + STABILITY_TIMEOUT;
@@ -227,9 +235,9 @@ impl NodeControl {
                 Err(kept) if kept.may_pass() && Instant::now() < moment => {
                     tokio::time::sleep(STABILITY_RETRY).await;
                 }
-                // Nobody is told how to end the quorum.
+                // Do not suggest `--force` here: it would cost etcd its quorum.
                 Err(kept @ MustStay::Needed { .. }) => return Err(kept.why()),
-                Err(kept) => return Err(format!("{}; --force does not wait for it", kept.why())),
+                Err(kept) => return Err(format!("{}; use --force to proceed without waiting", kept.why())),
             }
         }
     }
@@ -259,10 +267,11 @@ impl NodeControl {
         match taken {
             Ok(true) => Ok(()),
             Ok(false) => Err(MustStay::Unclear(
-                "cannot take the maintenance lock: other machines take it again and again"
+                "cannot take the maintenance lock: other machines keep taking it first"
                     .to_owned(),
             )),
-            // It may have been taken all the same: then the next try finds it.
+            // The write may have succeeded despite the error. If so, the next attempt finds the
+            // lock.
             Err(error) => Err(MustStay::Unclear(machine_node::error::chain(&error))),
         }
     }
@@ -274,8 +283,8 @@ impl NodeControl {
         let entry = self.ledger.current().ok_or("this machine has no config")?;
         let config = &entry.bundle.config;
         let etcd = EtcdClient::default().look(&at).await;
-        // Where nobody is known, somebody may be there all the same; this machine's own API server is
-        // nobody.
+        // Even if no member is known, a cluster may exist behind the endpoint. This machine's own
+        // API server does not count.
         let endpoint_answers = match &entry.bundle.secrets {
             Some(secrets) if etcd.members.is_empty() && config.role().has_node() => {
                 let own = Kube::default()

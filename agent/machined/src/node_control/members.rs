@@ -1,4 +1,5 @@
-//! etcd's members, asked and changed.
+//! Implements the API's actions on etcd members: list, remove, move leadership, disarm alarms,
+//! compact and defragment.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -39,7 +40,7 @@ impl Members for NodeControl {
 
     fn replace_leader(&self, member: Member) -> BoxFuture<'_, Result<Option<String>, String>> {
         async move {
-            let ip = cluster::address(&member).ok_or("its address is not known")?;
+            let ip = cluster::address(&member).ok_or("the etcd leader's IP address is unknown")?;
             let url = member.peer_urls.first().map_or("", String::as_str);
             EtcdClient::default().forfeit(ip, url, false).await
         }
@@ -64,7 +65,7 @@ impl Members for NodeControl {
 
     fn defragment(&self, member: Member) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let ip = cluster::address(&member).ok_or("its address is not known")?;
+            let ip = cluster::address(&member).ok_or("the etcd member's IP address is unknown")?;
             EtcdClient::default().defragment(ip).await
         }
         .boxed()

@@ -1,4 +1,5 @@
-//! What raising a minor needs, by the last look.
+//! Implements the preflight checks for a Kubernetes or etcd minor version upgrade, based on the
+//! last reconcile pass.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -24,7 +25,7 @@ impl Raises for NodeControl {
 
     fn objections(&self, from: u16, to: u16) -> BoxFuture<'_, Result<Vec<String>, String>> {
         async move {
-            let entry = self.ledger.current().ok_or("there is no config")?;
+            let entry = self.ledger.current().ok_or("this machine has no config")?;
             self.node.objections(&entry, from, to).await
         }
         .boxed()
@@ -36,9 +37,9 @@ impl Raises for NodeControl {
                 .ledger
                 .current()
                 .zip(self.board.intermediates())
-                .ok_or("there is no config")?;
+                .ok_or("this machine has no config")?;
             let own = last.observed.etcd.own_id(&last.desired.etcd.peer_url);
-            let own = own.ok_or("this machine is no member of etcd yet")?;
+            let own = own.ok_or("this machine is not an etcd member yet")?;
             Ok(self.node.has_fresh_copy(&entry, own).await)
         }
         .boxed()

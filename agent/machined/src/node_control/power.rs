@@ -1,4 +1,5 @@
-//! Down and up again.
+//! Implements the API's actions around a reboot or shutdown: the maintenance lock, the drain
+//! preview and cancellation.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ impl Power for NodeControl {
 
     fn go_down(&self, order: String) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let entry = self.ledger.current().ok_or("there is no config")?;
+            let entry = self.ledger.current().ok_or("this machine has no config")?;
             self.node
                 .go_down(&entry, &order)
                 .await
@@ -44,7 +45,7 @@ impl Power for NodeControl {
 
     fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, Result<DrainPreview, String>> {
         async move {
-            let entry = self.ledger.current().ok_or("there is no config")?;
+            let entry = self.ledger.current().ok_or("this machine has no config")?;
             Node::preview_drain(&entry, max_grace).await
         }
         .boxed()

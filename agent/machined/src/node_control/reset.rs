@@ -1,4 +1,4 @@
-//! What is asked and done around a reset.
+//! Implements the API's actions for a reset: inspecting the disks and deleting a Node object.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -21,7 +21,7 @@ impl Resets for NodeControl {
                 .ledger
                 .current()
                 .filter(|entry| entry.bundle.config.role().is_control_plane());
-            let entry = entry.ok_or("only a control plane deletes nodes")?;
+            let entry = entry.ok_or("only a control plane machine can delete a Kubernetes Node")?;
             let client = Kube::default().client(&machine_node::kube::access::access(&entry))?;
             reset::node::delete(&client, &name, &order).await
         }

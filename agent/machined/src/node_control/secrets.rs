@@ -1,4 +1,4 @@
-//! What becomes of Kubernetes Secrets where a key goes.
+//! Finds the Kubernetes Secrets that would become unreadable if an encryption key were removed.
 
 use machine_config::EncryptionKeys;
 use machine_node::etcd::cluster::{EtcdClient, secrets_below};
@@ -8,7 +8,8 @@ use machine_plan::observed::Probe;
 use super::NodeControl;
 
 impl NodeControl {
-    /// The names of Secrets that none of these keys opens. An etcd outside the cluster is not asked.
+    /// Returns the names of the Secrets in etcd that none of `keys` can decrypt. An etcd that is
+    /// not part of the cluster is not queried.
     pub(super) async fn unread(&self, keys: &EncryptionKeys) -> Result<Vec<String>, String> {
         let Some(entry) = self.ledger.current() else {
             return Ok(Vec::new());
@@ -19,7 +20,7 @@ impl NodeControl {
                 let at = members.iter().copied().collect();
                 (EtcdClient::of_api_server(), at)
             }
-            // Nothing is there yet that could be lost.
+            // etcd has no data yet, so no Secret can be lost.
             None if files::has_etcd_member() == Probe::Absent => return Ok(Vec::new()),
             None => (EtcdClient::default(), self.voters()?),
         };

@@ -1,4 +1,4 @@
-//! The cluster's bootstrap tokens.
+//! Implements the API's actions on bootstrap tokens, through the Kubernetes API.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -10,7 +10,8 @@ use super::NodeControl;
 use crate::api::control::Tokens;
 
 impl NodeControl {
-    /// The cluster's API, for what is done with tokens.
+    /// Returns a Kubernetes client for managing bootstrap tokens. `operation` and `object` appear
+    /// in the error message.
     fn token_client(
         &self,
         operation: &'static str,
@@ -22,7 +23,7 @@ impl NodeControl {
             why,
         };
         let entry = self.ledger.current();
-        let entry = entry.ok_or_else(|| fail("there is no config".to_owned()))?;
+        let entry = entry.ok_or_else(|| fail("this machine has no config".to_owned()))?;
         Kube::default()
             .client(&machine_node::kube::access::access(&entry))
             .map_err(fail)

@@ -1,4 +1,5 @@
-//! What systemd does for another version of this system: the agent itself writes to no disk.
+//! Implements the API's actions on OS versions. A systemd unit writes a release to the inactive
+//! slot; the agent itself never writes to a block device.
 
 use std::time::Duration;
 
@@ -18,10 +19,11 @@ const WRITES: &str = "machined-release@write.service";
 /// The unit's own time limit. Without the system bus, the agent cannot see that the unit has ended.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Between two looks at how far it is.
+/// How often to poll the progress of the release write.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How far the writing is, until it has ended.
+/// Starts the unit that writes the received release to the inactive slot, and streams its progress
+/// until it finishes or fails.
 pub fn write(systemd: Systemd) -> BoxStream<'static, Result<Progress, String>> {
     release::begin();
     stream::unfold(Some((systemd, None)), |state| async {
@@ -47,12 +49,12 @@ pub fn write(systemd: Systemd) -> BoxStream<'static, Result<Progress, String>> {
     .boxed()
 }
 
-/// The next step after that one.
+/// Waits until the write's progress differs from `last`, and returns the new progress.
 async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> {
     let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
     loop {
         tokio::time::sleep(LOOK).await;
-        // First: what it has said before it ended is there then.
+        // Check this before reading the progress, so that the unit's last update is not missed.
         let ended = systemd.has_ended(WRITES).await;
         let now = release::progress().unwrap_or_else(|| last.clone());
         match () {
@@ -60,12 +62,12 @@ async fn follow(systemd: &Systemd, last: &Progress) -> Result<Progress, String> 
             () if now != *last => return Ok(now),
             () if ended => {
                 return Err(format!(
-                    "{WRITES} ended without a word: machinectl logs {WRITES}"
+                    "{WRITES} exited without reporting a result: see machinectl logs {WRITES}"
                 ));
             }
             () if tokio::time::Instant::now() >= deadline => {
                 return Err(format!(
-                    "{WRITES} has made no progress for an hour: machinectl logs {WRITES}"
+                    "{WRITES} has made no progress for an hour: see machinectl logs {WRITES}"
                 ));
             }
             () => {}

@@ -1,22 +1,24 @@
-//! How long the loop rests between two looks.
+//! Computes how long the reconciler pauses between passes.
 
 use std::time::Duration;
 
 use machine_plan::observed::{Observed, ProxyLeft};
 
-/// Between looks while something is waited for, and for so many of them: quick at first, because most
-/// waits are short and other machines wait for this one in turn, then calm.
+/// The first step of the backoff while the machine is not settled, as a number of passes and the
+/// pause after each. Polling starts fast, because most waits are short and other machines may be
+/// waiting for this one.
 const QUICK: (usize, Duration) = (30, Duration::from_millis(250));
 const WAITING: (usize, Duration) = (22, Duration::from_secs(1));
 const CALM: Duration = Duration::from_secs(5);
 
-/// The rest after a look is so many times the processor time it took: where processors are slow, or are
-/// shared by machines that wait for each other, looks are no more than a tenth of the time. What it only
-/// waited for, an API server that starts elsewhere, is a reason to rest for as long, and no longer.
+/// The pause after a pass is at least this multiple of the pass's CPU time. Reconciling thus uses
+/// at most a tenth of a CPU, which matters if CPUs are slow or shared by machines that wait for
+/// each other. Time spent waiting, such as for a remote API server, extends the pause only by the
+/// same amount.
 const REST: u32 = 9;
 
-/// The pause after so many looks that changed nothing, the last of which lasted for `whole` and `took` so
-/// much of a processor.
+/// Returns the pause for an unsettled machine after `idle_passes` passes without a change.
+/// `wall_time` and `cpu_time` are those of the last pass.
 pub(super) fn waiting(looks: usize, whole: Duration, took: Duration) -> Duration {
     let pause = match looks {
         looks if looks < QUICK.0 => QUICK.1,
@@ -26,26 +28,26 @@ pub(super) fn waiting(looks: usize, whole: Duration, took: Duration) -> Duration
     pause.max((took * REST).max(whole).min(CALM))
 }
 
-/// This process's time on processors so far.
+/// Returns the CPU time that this process has used so far.
 pub(super) fn processor() -> Duration {
     let spent = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::try_from(spent).unwrap_or_default()
 }
 
-/// Between looks at a settled machine that may come to lead etcd where it should not: some milliseconds of a
-/// processor each. Nothing tells it that it was elected, nor that members came after its last look.
+/// The pause between passes on a settled machine that holds the virtual IP and so should not lead
+/// etcd. No event signals that it was elected or that members joined, so it polls. A pass takes a
+/// few milliseconds of CPU time.
 const LEADS: Duration = Duration::from_secs(15);
 
-/// The same where a kube-proxy runs that the config does not want: nothing tells that its pod has ended, and its rules
-/// are to go then.
+/// The pause between passes while a kube-proxy that the config disables is still running. No event
+/// signals that its pod has stopped, and its rules must be removed then.
 const ENDS: Duration = Duration::from_secs(15);
 
-/// Between looks at a settled machine. What changes in between wakes the loop;
-/// this only bounds how long a certificate that came due, or a change that no
-/// ear hears, can go unseen.
+/// The pause between passes on a settled machine. Most changes wake the reconciler; this only
+/// limits how long a certificate that is due for renewal, or an unwatched change, goes unnoticed.
 pub(super) const SETTLED: Duration = Duration::from_secs(300);
 
-/// The pause after a look at a settled machine.
+/// Returns the pause after a reconcile pass that found the machine settled.
 pub(super) fn settled_for(observed: &Observed) -> Duration {
     if observed.host.holds_virtual_ip && observed.etcd.members.seen().is_some() {
         return LEADS;

@@ -1,4 +1,5 @@
-//! One look of a rollout's leader: ask, plan, write, and only then order.
+//! One pass of the rollout leader: it queries the machines, plans the next step, writes the rollout
+//! record, and only then sends requests to machines.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,25 +17,27 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Rollouts;
 
-/// Between two lists of all nodes.
+/// How often the leader lists all of the cluster's nodes.
 const LISTED: Duration = Duration::from_secs(60);
 
-/// For the list of nodes, and for the gates: a look has to end well within the time after which another would lead.
+/// The timeout for listing the nodes and for reading the gates. A pass must end well before another
+/// control plane would take over as leader.
 const ASKED: Duration = Duration::from_secs(15);
 
-/// Before a machine that did not get the release is given it again. It may be writing what another leader gave it.
+/// The delay before staging the release again on a machine where staging failed. The machine may
+/// still be writing a release from the previous leader.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// The time in which this control plane leads one rollout.
+/// The state that this control plane keeps while it leads one rollout.
 pub(super) struct Term {
-    /// Which.
+    /// Identifies the rollout by its release digest and start time.
     of: (String, i64),
     looks: usize,
-    /// Of the last look that was written down.
+    /// When the last pass ran that was written to the rollout record.
     looked: Option<Instant>,
     listed: Option<Instant>,
     preparing: BTreeMap<String, AbortOnDropHandle<Answer>>,
-    /// Until a record has them.
+    /// The machines' responses that are not in the rollout record yet.
     answers: BTreeMap<String, Answer>,
 }
 
@@ -54,7 +57,8 @@ impl Term {
         (&self.of.0, self.of.1) == (&rollout.digest, rollout.ordered_ms)
     }
 
-    /// `unfetched`: why the release may not be here.
+    /// Runs one pass of the leader. `fetch_error` explains why the release may be missing from this
+    /// control plane.
     pub async fn look(
         &mut self,
         rollouts: &Rollouts,
@@ -94,7 +98,7 @@ impl Term {
             preparing: self.preparing.keys().cloned().collect(),
             lacks_release: release
                 .is_none()
-                .then(|| unfetched.unwrap_or("it is being fetched").to_owned()),
+                .then(|| unfetched.unwrap_or("the release is being fetched from another control plane").to_owned()),
             gates: None,
         };
         let mut next = step(before, &seen);
@@ -102,7 +106,7 @@ impl Term {
             let gates = timeout(ASKED, cluster::gates(client, &before.options.gates)).await;
             let late = || {
                 Err(format!(
-                    "its gates were not read within {} s: name fewer objects",
+                    "timed out after {} s reading the rollout's --wait-for gates: select fewer objects",
                     ASKED.as_secs()
                 ))
             };
@@ -169,7 +173,8 @@ impl Term {
             .extend(join_all(orders).await.into_iter().flatten());
     }
 
-    /// Where it is due, and to be had: the machines that are known go on without.
+    /// Lists the cluster's machines, at most once a minute. Returns `None` if the last list is
+    /// recent or the request fails; the rollout then uses the machines it already knows.
     async fn list(
         &self,
         client: &KubeClient,
@@ -181,7 +186,7 @@ impl Term {
         }
         let listing = cluster::list(client, machines.of_etcd(&before.machines).await).await;
         listing
-            .inspect_err(|why| tracing::warn!("rollout: {why}"))
+            .inspect_err(|why| tracing::warn!("cannot list the machines for the rollout: {why}"))
             .ok()
     }
 }
@@ -197,7 +202,7 @@ async fn prepare(
         (None, Some((kept, release))) => {
             machines.prepare(&machine, &kept, release, generation).await
         }
-        (None, None) => Answer::NotNow("the release is not here".to_owned()),
+        (None, None) => Answer::NotNow("the rollout leader does not have the release".to_owned()),
     };
     if matches!(answer, Answer::NotNow(_)) {
         tokio::time::sleep(AGAIN).await;
@@ -205,7 +210,8 @@ async fn prepare(
     answer
 }
 
-/// What is new becomes events.
+/// Emits an event for each change in a machine's state, the current step or the rollout's phase,
+/// and publishes the new state.
 fn tell(rollouts: &Rollouts, before: &Rollout, now: &Rollout) {
     let said = |word: &str, why: &str| {
         if why.is_empty() {
@@ -234,7 +240,7 @@ fn tell(rollouts: &Rollouts, before: &Rollout, now: &Rollout) {
     if let Some(step) = steps.get(at).filter(|_| at != before.route().1) {
         rollouts
             .board
-            .emit("upgrade", "rollout", format!("goes on to {step}"));
+            .emit("upgrade", "rollout", format!("continuing with the next step: {step}"));
     }
     if now.phase != before.phase {
         rollouts

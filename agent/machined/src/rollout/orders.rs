@@ -1,4 +1,5 @@
-//! What people order: a rollout, and that it pauses, goes on or ends. Errors are what they are told.
+//! Handles user requests to start, pause, resume and abort a rollout. Error messages are shown to
+//! the user.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,29 +16,29 @@ use tonic::Status;
 
 use super::Rollouts;
 
-/// Machines that are asked at once.
+/// How many machines run their rollout preflight checks concurrently.
 const AT_ONCE: usize = 32;
 
-/// How often an order is written anew because a leader was first.
+/// How many times to try writing the rollout record when the write conflicts with the leader's.
 const WRITES: usize = 10;
 
-/// How long another release may take to come in.
+/// How long to wait for the transfer of another release into the cache to finish.
 const RECEIVING: Duration = Duration::from_secs(60);
 
-/// What became of an order to start one.
+/// The result of a request to start a rollout.
 pub enum Started {
-    /// Nothing was done, for these reasons.
+    /// The rollout was not started, because these preflight checks failed.
     Refused(Vec<String>),
-    /// It has begun, or would.
+    /// The rollout was started, or would be started if this were not a dry run.
     New(Rollout),
-    /// This release's was open already.
+    /// A rollout of the same release was already in progress.
     Open(Rollout),
 }
 
 fn status(error: RecordError) -> Status {
     match error {
         RecordError::Changed => Status::aborted(
-            "another rollout was ordered meanwhile: machinectl rollout status shows it",
+            "another rollout was started in the meantime: see machinectl rollout status",
         ),
         RecordError::Unreadable(_) => Status::failed_precondition(error.to_string()),
         RecordError::Api(_) => Status::unavailable(error.to_string()),
@@ -51,7 +52,7 @@ impl Rollouts {
             .current()
             .filter(|entry| entry.bundle.config.role().is_control_plane());
         let entry = entry.ok_or_else(|| {
-            Status::failed_precondition("only control planes know of rollouts: ask one")
+            Status::failed_precondition("only control planes manage rollouts: send the request to a control plane")
         })?;
         let client = self.client(&entry).map_err(Status::unavailable)?;
         Ok((entry, client))
@@ -60,16 +61,16 @@ impl Rollouts {
     async fn stored(client: &KubeClient) -> Result<Stored, Status> {
         let stored = record::read(client).await.map_err(status)?;
         stored.ok_or_else(|| {
-            Status::not_found("this cluster has had none: machinectl rollout start begins one")
+            Status::not_found("this cluster has never had a rollout: start one with machinectl rollout start")
         })
     }
 
-    /// The cluster's last one.
+    /// Returns the cluster's most recent rollout.
     pub async fn last(&self) -> Result<Rollout, Status> {
         Ok(self.shown(Self::stored(&self.control_plane()?.1).await?))
     }
 
-    /// Describes what each of a rollout's gates finds now.
+    /// Describes the current state of each of the rollout's `--wait-for` gates.
     pub async fn describe_gates(&self, rollout: &Rollout) -> Vec<String> {
         let Ok((_, client)) = self.control_plane() else {
             return Vec::new();
@@ -78,7 +79,7 @@ impl Rollouts {
         futures_util::future::join_all(gates.map(|gate| cluster::describe(&client, gate))).await
     }
 
-    /// As it is afterwards.
+    /// Pauses, resumes or aborts the rollout on behalf of user `by`. Returns the updated rollout.
     pub async fn steer(&self, steer: Steer, by: &str) -> Result<Rollout, Status> {
         let (_, client) = self.control_plane()?;
         for _ in 0..WRITES {
@@ -94,7 +95,7 @@ impl Rollouts {
             }
         }
         Err(Status::unavailable(
-            "the rollout changes all the time: ask again",
+            "cannot update the rollout record, because it keeps being changed concurrently: try again",
         ))
     }
 
@@ -104,8 +105,9 @@ impl Rollouts {
         rollout
     }
 
-    /// Asks every machine about the order, keeps its release if it has one, and writes the record. `tell` hears steps, and how much of the
-    /// release has come.
+    /// Starts a rollout: runs the preflight checks on every machine, caches the release if there is
+    /// one, and writes the rollout record. `on_progress` receives the current step and the
+    /// percentage of the release received.
     pub async fn start(
         &self,
         order: Order,
@@ -125,7 +127,7 @@ impl Rollouts {
             }
             Some(open) => (Some(Started::Open(open)), Vec::new()),
             None => {
-                tell("asking the machines", 0);
+                tell("running preflight checks", 0);
                 let (rollout, refused) =
                     Box::pin(judged(&entry, &client, order, manifest.map(|_| head), last)).await?;
                 (rollout.map(Started::New), refused)
@@ -133,14 +135,14 @@ impl Rollouts {
         };
         let changing = tokio::time::timeout(RECEIVING, self.kept.wait()).await;
         let changing = changing.map_err(|_| {
-            Status::unavailable("a release is being received here: ask again when it is done")
+            Status::unavailable("this control plane is already receiving a release: try again when it has finished")
         })?;
         let (own, no_room) = (
             entry.bundle.config.hostname(),
             manifest.and_then(|manifest| changing.no_room(manifest)),
         );
         refused
-            .extend(no_room.map(|why| format!("{own}: to keep the release for the others {why}")));
+            .extend(no_room.map(|why| format!("{own} cannot cache the release for the other machines: {why}")));
         let Some(started) = started.filter(|_| refused.is_empty()) else {
             return Ok(Started::Refused(refused));
         };
@@ -165,7 +167,8 @@ impl Rollouts {
         rollout: Rollout,
         mut before: Option<Stored>,
     ) -> Result<Started, Status> {
-        // One that only waits for machines that are off is written by its leader all the while.
+        // The previous rollout's leader keeps writing its record if it is only waiting for machines
+        // that are off. Retry after such conflicts.
         let ordered =
             |stored: &Option<Stored>| stored.as_ref().map(|stored| stored.rollout.ordered_ms);
         for _ in 0..WRITES {
@@ -208,7 +211,7 @@ async fn extended_gate_problems(
     let mut problems = Vec::new();
     if options.downgrade {
         problems.push(
-            "the older version may not be able to read it, so it cannot be used with --downgrade"
+            "the older OS version may not support that syntax, so it cannot be used with --downgrade"
                 .to_owned(),
         );
     }
@@ -224,10 +227,10 @@ async fn extended_gate_problems(
         {
             Ok(true) => {}
             Ok(false) => problems.push(format!(
-                "{name} runs an agent that cannot read it: upgrade the control planes first"
+                "the agent on {name} does not support that syntax: upgrade the control planes first"
             )),
             Err(error) => {
-                problems.push(format!("cannot check whether {name} can read it: {error}"))
+                problems.push(format!("cannot check whether the agent on {name} supports that syntax: {error}"))
             }
         }
     }
@@ -235,7 +238,8 @@ async fn extended_gate_problems(
     problems.into_iter().map(explain).collect()
 }
 
-/// The record that an order would be, and all that speaks against it.
+/// Runs the preflight checks for a new rollout. Returns the record that would be written, and the
+/// messages of the checks that failed.
 async fn judged(
     entry: &Arc<Entry>,
     client: &KubeClient,

@@ -1,4 +1,5 @@
-//! Applies [`TrustCheck`] to the stored rollout record, and asks the control planes when needed.
+//! Decides whether the stored rollout record can be trusted, using [`TrustCheck`]. For an unsealed
+//! record, checks whether a control plane runs an older agent that does not seal records.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,16 +12,17 @@ use machine_node::upgrade::rollout::{Machines, cluster};
 use machine_node::upgrade::trial;
 use machine_plan::rollout::{Phase, Rollout, SEALED_ROLLOUTS, Trust, TrustCheck};
 
-/// The control planes are asked at most this often, because listing all nodes is expensive.
+/// The control planes are queried at most this often, because listing all nodes is expensive.
 const QUERY_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(super) const UNTRUSTED: &str = "the rollout's record has no valid seal, so it is not carried out. \
-    Unless a control plane with an older agent is restarting, the record was changed outside machinectl. \
-    Remove it, and start the rollout again: kubectl -n kube-system delete configmap machined-rollout";
+pub(super) const UNTRUSTED: &str = "the rollout record has no valid seal, so the rollout is not executed. Unless a control plane \
+ with an older agent is restarting, the record was changed outside machinectl. Remove it, and \
+ start the rollout again: kubectl -n kube-system delete configmap machined-rollout";
 
 pub(super) struct RecordVerifier {
     check: TrustCheck,
-    /// When the control planes were last asked, and whether one of them does not seal records.
+    /// When the control planes were last queried, and whether any of them runs an agent that does
+    /// not seal records.
     older_agent: Option<(Instant, bool)>,
 }
 
@@ -60,7 +62,8 @@ impl RecordVerifier {
     }
 }
 
-/// The addresses come from the Node objects, because the record is not trusted.
+/// Whether any control plane runs an agent that does not seal rollout records. The addresses come
+/// from the Node objects, because the record is not trusted.
 async fn has_older_agent(entry: &Arc<Entry>, client: &KubeClient) -> Result<bool, String> {
     let (machines, listing) = (
         Machines::new(entry)?,
@@ -73,7 +76,7 @@ async fn has_older_agent(entry: &Arc<Entry>, client: &KubeClient) -> Result<bool
     Ok(join_all(answers).await.contains(&Ok(false)))
 }
 
-/// Returns an untrusted rollout as status commands show it.
+/// Marks an untrusted rollout as held, with an explanation, for status output.
 pub(super) fn held(mut rollout: Rollout) -> Rollout {
     (rollout.phase, rollout.message) = (Phase::Held, UNTRUSTED.to_owned());
     rollout

@@ -1,5 +1,5 @@
-//! What nobody tells: room on disks, the machine's addresses and DNS servers, and etcd's health. It is looked at, and
-//! wakes the loop when it changes.
+//! Polls state for which there are no change notifications, and wakes the reconciler when it
+//! changes: free disk space, addresses, DNS servers, pod routes and etcd's health.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,10 +16,11 @@ use machine_plan::render::ETCD_ARGUMENTS;
 use crate::wake::Wake;
 use crate::watch::short_of;
 
-/// Some system calls and one question on loopback each time.
+/// How often to poll. Each poll costs a few system calls and one request to etcd over loopback.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What etcd is started from: without it nothing is asked.
+/// The files from which etcd is started, as a static pod or as a unit. etcd is polled only if one
+/// of them exists.
 const ETCD: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", ETCD_ARGUMENTS];
 
 #[derive(Default, PartialEq)]
@@ -27,12 +28,14 @@ struct Polled {
     full: BTreeSet<String>,
     addresses: BTreeSet<IpAddr>,
     nameservers: Vec<IpAddr>,
-    /// To other nodes' pods: the kernel forgets them with the last address of a link, also for a moment.
+    /// The routes to other nodes' pods. The kernel drops them when an interface loses its last
+    /// address, even briefly.
     routes: BTreeSet<Route>,
     etcd: bool,
 }
 
-/// Does so for as long as the task lives.
+/// Polls disk space, addresses, routes and etcd's health, and wakes the reconciler on a change.
+/// Never returns.
 pub async fn poll(wake: Wake) {
     let mut before = Polled::default();
     loop {
@@ -67,7 +70,7 @@ async fn read(before: &Polled) -> Polled {
             etcd: false,
         };
     }
-    // It serves one of the two, by the node's own address.
+    // etcd listens on one of the two loopback addresses, depending on the node IP's address family.
     let mut etcd = false;
     for ip in [
         IpAddr::V4(Ipv4Addr::LOCALHOST),

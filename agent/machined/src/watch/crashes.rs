@@ -1,32 +1,32 @@
-//! Who ends again and again: pure, from counters of restarts over time.
+//! Detects crash loops from restart counts over time. This module does no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Restarts within [`WINDOW`] that make a loop.
+/// This many restarts within [`CRASH_LOOP_WINDOW`] count as a crash loop.
 const MANY: u32 = 3;
 
-/// How long a restart counts.
+/// Restarts older than this do not count toward a crash loop.
 const WINDOW: Duration = Duration::from_secs(600);
 
-/// A counter as seen in one look.
+/// The restart count of a unit or static pod, as observed in one reconcile pass.
 #[derive(Debug, Clone, Copy)]
 pub struct RestartCount {
-    /// Restarts since it was started on purpose.
+    /// The number of automatic restarts since the unit or pod was last started deliberately.
     pub restarts: u32,
-    /// Whether it runs at this moment, which between two crashes says little.
+    /// Whether the process is running right now. It may still be between two crashes.
     pub up: bool,
-    /// How long it has to stay up until the loop is over: longer than the
-    /// longest pause that its supervisor makes between two starts.
+    /// How long the process must stay up for a crash loop to count as over. This must exceed its
+    /// supervisor's longest restart delay.
     pub calm: Duration,
 }
 
-/// A loop that goes on.
+/// The restart counts of an ongoing crash loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loop {
-    /// Restarts within the last minutes, as far as they were seen.
+    /// The number of restarts observed within the last ten minutes.
     pub recent: u32,
-    /// Restarts in all.
+    /// The total number of restarts.
     pub restarts: u32,
 }
 
@@ -36,21 +36,24 @@ struct History {
     looping: bool,
 }
 
-/// What was seen of each name. Times are since any fixed moment.
+/// Detects crash loops from the restart history of each unit and static pod. Times are measured
+/// from an arbitrary fixed instant.
 #[derive(Default)]
 pub struct Crashes(BTreeMap<String, History>);
 
 impl Crashes {
-    /// Nothing of before counts: what ended it was somebody else.
+    /// Discards the restart history of `name`, because another component's failure caused those
+    /// crashes.
     pub fn forget(&mut self, name: &str) {
         self.0.remove(name);
     }
 
-    /// Takes in a look and says whether that name is in a loop.
+    /// Records the restart count of `name`. Returns the crash loop if the unit or pod is in one.
     pub fn note(&mut self, name: &str, seen: RestartCount, now: Duration) -> Option<Loop> {
         let history = self.0.entry(name.to_owned()).or_default();
         let last = history.counts.back().copied();
-        // Started on purpose since: what was before is no longer its story.
+        // The count went down, so the process was restarted deliberately and its history no longer
+        // applies.
         if last.is_some_and(|(_, count)| count > seen.restarts) {
             *history = History::default();
         }
@@ -58,15 +61,15 @@ impl Crashes {
         if changed || history.counts.is_empty() {
             history.counts.push_back((now, seen.restarts));
         }
-        // The newest count stays, as what the next one is compared with.
+        // Always keep the newest count, to compare the next one with.
         while history.counts.len() > 1 && history.counts[0].0 + WINDOW < now {
             history.counts.pop_front();
         }
         let (since, _) = history.counts.back().copied().unwrap_or((now, 0));
         let first = history.counts.front().map_or(0, |(_, count)| *count);
         let recent = seen.restarts - first.min(seen.restarts);
-        // An agent that has just started has seen nothing; one that finds it
-        // down after many restarts need not wait for more.
+        // A freshly started agent has no history. If it finds the process down after many restarts,
+        // it need not wait for more.
         let begins = recent >= MANY || (seen.restarts >= MANY && !seen.up);
         let calm = seen.up && since + seen.calm <= now;
         history.looping = (history.looping || begins) && !calm;

@@ -1,12 +1,12 @@
-//! What became of a config's rules for devices, its watchdog, its arguments for the kernel and its swap: pure, from what their units
-//! have logged.
+//! Finds the udev rules, watchdog, kernel arguments and swap settings of a config that could not be
+//! applied, from their units' logs. This module does no I/O.
 
 use machine_config::MachineConfig;
 
 use super::kernel::{KernelRefusal, UnitLog};
 
-/// Who has udev read `machine.udevRules`, systemd open the device of `machine.watchdog`, the boot loader add
-/// `machine.kernelArguments`, and the kernel use `machine.swap`.
+/// The systemd units that apply `machine.udevRules`, `machine.watchdog`, `machine.kernelArguments`
+/// and `machine.swap`, in that order.
 pub const UNITS: [&str; 4] = [
     "machined-devices.service",
     "machined-watchdog.service",
@@ -14,15 +14,17 @@ pub const UNITS: [&str; 4] = [
     "machined-swap.service",
 ];
 
-/// Each rule that udev does not understand, and a watchdog that is not there.
+/// Returns each invalid udev rule, and the watchdog, kernel arguments or swap setting if its unit
+/// failed.
 pub fn refused(
     config: &MachineConfig,
     [rules, watchdog, arguments, swap]: &[UnitLog; 4],
 ) -> Vec<KernelRefusal> {
     let hardware = config.hardware();
     let mut found = Vec::new();
-    // `/etc/udev/rules.d/90-machined.rules:2 Invalid operator for SUBSYSTEM.`, one line or more for each, and one at the end of each run
-    // that found any: those of an earlier config say nothing of this one.
+    // udev logs at least one line per invalid rule, such as `/etc/udev/rules.d/90-machined.rules:2
+    // Invalid operator for SUBSYSTEM.`, and a summary line after each run with errors. Only the
+    // last run is about the current config.
     let mut runs = rules
         .log
         .rsplit(|line| line.ends_with("rules check failed."));
@@ -39,7 +41,7 @@ pub fn refused(
         };
         let refusal = KernelRefusal {
             name: format!("udevRules[{index}]"),
-            why: format!("udev does not understand it: {why}"),
+            why: format!("udev rejected the rule: {why}"),
         };
         if !found
             .iter()
@@ -55,7 +57,7 @@ pub fn refused(
             !hardware.kernel_arguments.is_empty(),
             arguments,
         ),
-        // Also where there is to be none, and it cannot be taken away.
+        // Swap is always checked, because disabling it can fail too.
         ("swap", true, swap),
     ];
     for (name, wanted, unit) in others {
@@ -63,7 +65,7 @@ pub fn refused(
             let last = unit.log.last();
             found.push(KernelRefusal {
                 name: name.to_owned(),
-                why: last.map_or("it cannot be had", |line| line).to_owned(),
+                why: last.map_or("the unit that applies this setting failed without logging a reason", |line| line).to_owned(),
             });
         }
     }

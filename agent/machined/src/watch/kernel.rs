@@ -1,32 +1,34 @@
-//! What the kernel did not take of a config: pure, from what the units that hand it over have logged.
+//! Finds the sysctls and kernel modules of a config that the kernel rejected, from the logs of the
+//! units that apply them. This module does no I/O.
 
 use machine_config::MachineConfig;
 
-/// Who makes the settings of `machine.sysctls`.
+/// The systemd unit that applies `machine.sysctls`.
 pub const SYSCTL: &str = "systemd-sysctl.service";
-/// Who loads `machine.kernelModules`.
+/// The systemd unit that loads `machine.kernelModules`.
 pub const MODULES: &str = "systemd-modules-load.service";
 
-/// A setting that is not in effect.
+/// A kernel or hardware setting from the config that could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KernelRefusal {
-    /// The parameter or module; the unit, where it is none of the config's.
+    /// The name of the sysctl or module, or of the systemd unit if the failure is not about a
+    /// setting in the config.
     pub name: String,
-    /// What the kernel, or the unit, says.
+    /// The error that the kernel or the unit reported.
     pub why: String,
 }
 
-/// What one of those units has to say.
+/// The result and log of a systemd unit that applies kernel or hardware settings.
 #[derive(Debug, Default)]
 pub struct UnitLog {
-    /// Whether it has ended with an error. For a module that is not there it does not.
+    /// Whether the unit exited with an error. A missing kernel module does not cause one.
     pub failed: bool,
-    /// Its last lines, where anything may be missing.
+    /// The unit's last journal lines. Empty unless a setting may have failed.
     pub log: Vec<String>,
 }
 
-/// Each setting of the config that was refused. A parameter that this kernel lacks is passed over by
-/// systemd in silence, so whether it is there is asked by its path below `/proc/sys`.
+/// Returns the config's sysctls and kernel modules that could not be applied. systemd silently
+/// skips a sysctl that the kernel lacks, so `exists` checks for its path below `/proc/sys`.
 pub fn refused(
     config: &MachineConfig,
     sysctl: &UnitLog,
@@ -42,10 +44,11 @@ pub fn refused(
     for (name, value) in config.sysctls() {
         let (path, value) = (path(name), value.trim());
         if !exists(&path) {
-            note(name, "this kernel has no such parameter".to_owned());
-        // An earlier value of the same parameter may have been refused in this boot, too.
+            note(name, "the running kernel has no such sysctl".to_owned());
+        // Match the value too, because an earlier value of this sysctl may have been rejected in
+        // the same boot.
         } else if let Some(line) = last(&sysctl.log, &[&path, value]) {
-            note(name, format!("`{value}` is refused: {}", reason(line)));
+            note(name, format!("the kernel rejected the value `{value}`: {}", reason(line)));
             explained[0] = true;
         }
     }
@@ -56,21 +59,23 @@ pub fn refused(
             explained[1] = true;
         }
     }
-    // One of the machine's own.
+    // If no setting in the config explains a unit's failure, one of the machine's own settings
+    // failed.
     let units = [(SYSCTL, sysctl), (MODULES, modules)];
     for ((unit, said), explained) in units.into_iter().zip(explained) {
         if said.failed && !explained {
             let last = said
                 .log
                 .last()
-                .map_or("it ended with an error", |line| line);
+                .map_or("the unit failed without logging a reason", |line| line);
             note(unit, last.to_owned());
         }
     }
     found
 }
 
-/// The last line with all of these in quotation marks, as systemd writes names and values.
+/// Returns the last log line that contains all `words` in single quotes, which is how systemd logs
+/// names and values.
 fn last<'a>(log: &'a [String], words: &[&str]) -> Option<&'a String> {
     let has = |line: &&String| words.iter().all(|word| line.contains(&format!("'{word}'")));
     log.iter().rev().find(has)
@@ -80,7 +85,8 @@ fn reason(line: &str) -> &str {
     line.rsplit_once("': ").map_or(line, |(_, reason)| reason)
 }
 
-/// Below `/proc/sys`. Whichever of `.` and `/` comes first separates, and the other stands for a dot.
+/// Converts a sysctl name to its path below `/proc/sys`. Whichever of `.` and `/` comes first is
+/// the separator, and the other stands for a literal dot.
 fn path(name: &str) -> String {
     let first = name.find(['.', '/']).map(|at| &name[at..=at]);
     match first {

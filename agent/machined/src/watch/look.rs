@@ -1,4 +1,5 @@
-//! The conditions of one look: pure.
+//! Derives the machine's conditions from the results of one reconcile pass. This module does no
+//! I/O.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -18,61 +19,64 @@ use super::kernel::KernelRefusal;
 use crate::clock;
 use crate::status::{StageStatus, StageVerdict};
 
-/// Less than this is hardly any room …
+/// A file system with fewer free bytes than this counts as full.
 const ROOM: u64 = 100 << 20;
-/// … or this part of a smaller file system.
+/// On a small file system, the free space threshold is lowered to its size divided by this.
 const PART: u64 = 30;
-/// Fewer files than this that can still be made.
+/// A file system with fewer free inodes than this counts as full.
 const FILES: u64 = 1000;
 
-/// How long etcd may be silent while kubelet runs: it starts, and defragments.
+/// How long etcd may be unhealthy before it is reported as down. This allows for startup and
+/// defragmentation.
 pub const ETCD_SILENCE: Duration = Duration::from_secs(60);
 
-/// How long the cluster's endpoint may be: what holds it changes, and a single control plane starts.
+/// How long the cluster endpoint may be unreachable before it is reported. This allows for a
+/// failover, or for the restart of a single control plane.
 const ENDPOINT_SILENCE: u64 = 60;
 
-/// All that conditions are made from.
+/// The inputs from which the machine's conditions are derived.
 pub struct Look<'a> {
-    /// What was seen.
+    /// The state in which the reconcile pass found the machine.
     pub observed: &'a Observed,
-    /// What became of it.
+    /// The result of each stage of the reconcile pass.
     pub stages: &'a [StageStatus],
-    /// Files of the ledger that cannot be used.
+    /// An error message for each ledger file that cannot be read.
     pub unreadable: &'a [String],
-    /// Why the ledger cannot be written, if it cannot.
+    /// The last error in writing the ledger, if writes are failing.
     pub unwritable: Option<&'a WriteFailure>,
-    /// Who ends again and again, and its last lines.
+    /// The units and static pods that are in a crash loop.
     pub loops: &'a [Looping],
-    /// How long etcd has been silent though it should serve.
+    /// How long etcd has been unhealthy although it should be running.
     pub etcd_silent: Option<Duration>,
-    /// What is known of the time.
+    /// The facts for deciding whether the system clock is wrong.
     pub clock: &'a clock::View,
-    /// Why the config's Kubernetes is not this image's.
+    /// Set if the OS image does not include the Kubernetes version that the config specifies.
     pub misfit: Option<Misfit>,
-    /// What is in force.
+    /// The machine's active config.
     pub config: &'a MachineConfig,
-    /// The cluster's endpoint.
+    /// The cluster's control plane endpoint.
     pub endpoint: &'a str,
-    /// What the kernel did not take of the config.
+    /// The kernel and hardware settings that could not be applied.
     pub refused: &'a [KernelRefusal],
-    /// What was wrong before.
+    /// The conditions that were active before this pass.
     pub before: &'a [Condition],
 }
 
-/// One that ends again and again.
+/// A systemd unit or static pod that is in a crash loop.
 #[derive(Debug, Clone)]
 pub struct Looping {
-    /// A unit or a static pod.
+    /// The name of the systemd unit or static pod.
     pub name: String,
-    /// Restarts in all.
+    /// The total number of restarts.
     pub restarts: u32,
-    /// How a unit ended last; a pod's end is kubelet's to know.
+    /// The result and exit status of a unit's last run. `None` for a static pod, whose exits only
+    /// kubelet knows.
     pub end: Option<String>,
-    /// What it logged last.
+    /// An excerpt from the end of the component's log.
     pub log: Vec<String>,
 }
 
-/// All of them, in no order that means anything.
+/// Returns a condition for every problem in `inputs`, in no particular order.
 pub fn of(look: &Look<'_>) -> Vec<Condition> {
     let mut found = Vec::new();
     units(look, &mut found);
@@ -83,12 +87,12 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
     }
     if look.etcd_silent.is_some_and(|s| s >= ETCD_SILENCE) {
         let message = match &look.observed.etcd.health {
-            Probe::Unreadable(why) => format!("it does not say that it is healthy: {why}"),
-            _ => "nothing listens on its health port".to_owned(),
+            Probe::Unreadable(why) => format!("etcd's health check fails: {why}"),
+            _ => "nothing is listening on etcd's health port".to_owned(),
         };
         let down = Condition::new(Kind::EtcdDown, "etcd", message);
         found.push(if look.observed.host.units.contains_key(ETCD) {
-            down.next("see machinectl logs etcd; its data is on /var/lib/etcd")
+            down.next("see machinectl logs etcd; etcd's data is in /var/lib/etcd")
         } else {
             down
         });
@@ -103,7 +107,7 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
         .collect();
     if !locked.is_empty() {
         let message = format!(
-            "the API server does not get ready: Secrets are encrypted with a key that the config does not have: {}",
+            "kube-apiserver is not ready, because these Secrets are encrypted with a key that is missing from the config: {}",
             named(&locked)
         );
         found.push(Condition::new(Kind::SecretsLocked, "config", message));
@@ -112,13 +116,13 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
         && silence.seconds >= ENDPOINT_SILENCE
     {
         let message = format!(
-            "no API server of this cluster answers there: {}",
+            "no API server of this cluster responds at the control plane endpoint: {}",
             silence.why
         );
         found.push(Condition::new(Kind::EndpointSilent, look.endpoint, message));
     }
     if let Some(Misfit { why, instead }) = &look.misfit {
-        let next = format!("write {instead} into cluster.kubernetesVersion, and apply the config");
+        let next = format!("set cluster.kubernetesVersion to {instead}, and apply the config");
         let condition = Condition::new(Kind::KubernetesVersion, "config", why);
         found.push(condition.next(next));
     }
@@ -148,7 +152,7 @@ pub fn of(look: &Look<'_>) -> Vec<Condition> {
     found
 }
 
-/// What this machine's member says of its database, and how it writes.
+/// Adds conditions for a nearly full database and for slow disk writes of the local etcd member.
 fn etcd(observed: &Observed, found: &mut Vec<Condition>) {
     let own = observed.etcd.membership.seen().map(|joined| joined.id);
     let told = own.and_then(|own| observed.etcd.told.get(&own));
@@ -159,14 +163,14 @@ fn etcd(observed: &Observed, found: &mut Vec<Condition>) {
         .any(|(_, alarm)| alarm == NOSPACE);
     if let Some(told) = told.filter(|told| full || told.fills()) {
         let [used, quota] = [told.db_bytes_in_use, told.quota()].map(|bytes| bytes >> 20);
-        let writes = if full { ", and takes no writes" } else { "" };
-        let message = format!("its database holds {used} MiB of {quota} MiB{writes}");
+        let writes = if full { ", and etcd rejects writes" } else { "" };
+        let message = format!("etcd's database uses {used} MiB of its {quota} MiB quota{writes}");
         found.push(Condition::new(Kind::EtcdFull, "etcd", message));
     }
     if let Some(writes) = &observed.etcd.slow_writes {
         let SlowWrites { slow, all, seconds } = writes;
         let message = format!(
-            "{slow} of {all} writes to its log within {seconds} s took longer than half a second; 0.01 s are usual"
+            "{slow} of {all} writes to etcd's write-ahead log in {seconds} s took longer than 0.5 s; about 0.01 s is normal"
         );
         found.push(Condition::new(Kind::EtcdSlow, "etcd", message));
     }
@@ -179,18 +183,18 @@ fn units(look: &Look<'_>, found: &mut Vec<Condition>) {
         _ => None,
     });
     if let Some((unit, why)) = silent {
-        let message = format!("cannot ask systemd about {unit}: {why}");
+        let message = format!("cannot query systemd for the state of {unit}: {why}");
         found.push(Condition::new(Kind::BusAway, "system bus", message));
     }
     for running in look.loops {
         let (kind, message) = match &running.end {
             Some(end) => (
                 Kind::UnitCrashLoop,
-                format!("{} restarts, last result {end}", running.restarts),
+                format!("the unit was restarted {} times; last result: {end}", running.restarts),
             ),
             None => (
                 Kind::PodCrashLoop,
-                format!("its container was restarted {} times", running.restarts),
+                format!("the static pod's container was restarted {} times", running.restarts),
             ),
         };
         let mut condition = Condition::new(kind, &running.name, message);
@@ -215,33 +219,32 @@ fn file_systems(look: &Look<'_>, found: &mut Vec<Condition>) {
     }
 }
 
-/// What it is short of, if anything. Once it was, twice the room ends it, so
-/// that writing about it does not bring it back.
+/// Returns a message if the file system is low on free space or inodes. If `was_full` is set, the
+/// thresholds are doubled, so that logging the recovery does not bring the condition back.
 pub fn short_of(room: &Room, was: bool) -> Option<String> {
     let factor = if was { 2 } else { 1 };
     let enough = ROOM.min(room.bytes / PART) * factor;
     if room.free_bytes < enough {
         let mib = |bytes: u64| bytes >> 20;
         return Some(format!(
-            "{} MiB of {} MiB left",
+            "only {} MiB of {} MiB are free",
             mib(room.free_bytes),
             mib(room.bytes)
         ));
     }
     let files = room.free_files?;
-    (files < FILES * factor).then(|| format!("room for {files} more files"))
+    (files < FILES * factor).then(|| format!("only {files} inodes are free"))
 }
 
 fn ledger(look: &Look<'_>, found: &mut Vec<Condition>) {
     if let Some(first) = look.unreadable.first() {
         let message = match look.unreadable.len() {
             1 => first.clone(),
-            n => format!("{first}, and {} more", n - 1),
+            n => format!("{first}, and {} more unreadable files", n - 1),
         };
         found.push(
             Condition::new(Kind::StateUnreadable, "ledger", message).next(
-                "the last good generation is in force; apply the config again. \
-                 The damaged files are kept",
+                "the last readable config generation is active; apply the config again. The damaged files are kept",
             ),
         );
     }
@@ -251,7 +254,7 @@ fn ledger(look: &Look<'_>, found: &mut Vec<Condition>) {
     }
 }
 
-/// The condition for an error from a full or read-only file system.
+/// Returns the condition kind for an I/O error that indicates a full or read-only file system.
 fn disk_condition(error: ErrorKind) -> Option<Kind> {
     match error {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Some(Kind::DiskFull),

@@ -1,15 +1,15 @@
-//! Which of a log's last lines say why its program ended.
+//! Selects the log lines that explain why a process exited.
 
 use machine_node::host::journal::clipped;
 
-/// Lines of a quotation.
+/// The maximum number of lines in a log excerpt.
 const LINES: usize = 5;
 
-/// The longest line, in characters.
+/// Lines in a log excerpt are truncated to this many characters.
 const LONGEST: usize = 300;
 
-/// The last lines; but where a fatal error comes before them, that line and
-/// those after it without the stacks of threads.
+/// Returns the last lines of `log`. If a fatal error precedes them, the excerpt starts at that
+/// error instead. Goroutine stack traces after a fatal error are left out.
 pub fn quoted(log: &[String]) -> Vec<String> {
     let log: Vec<&String> = log.iter().filter(|line| !line.trim().is_empty()).collect();
     let last = log.len().saturating_sub(LINES);
@@ -23,7 +23,7 @@ pub fn quoted(log: &[String]) -> Vec<String> {
         .collect()
 }
 
-// klog's fatal lines begin with F and the date; Go's own with these words.
+// klog's fatal lines start with `F` and the date; Go's own start with the prefixes below.
 fn fatal(line: &str) -> bool {
     let klog = |rest: &str| rest.len() > 4 && rest.bytes().take(4).all(|b| b.is_ascii_digit());
     line.strip_prefix('F').is_some_and(klog)

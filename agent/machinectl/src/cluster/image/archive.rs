@@ -1,4 +1,5 @@
-//! An image that comes as one file, from a path or a URL. It is unpacked once, into a folder that is called like its digest.
+//! Downloads and unpacks node images that are given as a .tar.gz file or URL. Each archive is
+//! unpacked once, into a cache directory named after its digest.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,8 @@ use crate::context::user_folder;
 use crate::failure::Failure;
 use crate::fetch::{checked, digest_of, fetched, ran};
 
-/// The image's folder, whatever it was given as.
+/// Returns the directory of a node image that was given as a directory, an archive or a URL.
+/// Downloads and unpacks it if necessary.
 pub(in crate::cluster) fn unpacked(image: &Path, digest: Option<&str>) -> Result<PathBuf, Failure> {
     let images = user_folder("XDG_CACHE_HOME", ".cache")?.join("machinectl/images");
     unpacked_below(&images, image, digest)
@@ -23,17 +25,17 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
         && image.is_dir()
     {
         let message = format!(
-            "{} is a folder, and {digest} the digest of a file",
+            "{} is a directory, but the digest {digest} can only be checked against an archive file",
             image.display()
         );
-        return Err(Failure::usage(message).next("leave --image-digest out"));
+        return Err(Failure::usage(message).next("omit --image-digest"));
     }
     if url.is_none() && !image.is_file() {
         return Ok(image.to_owned());
     }
     if url.is_some() && digest.is_none() {
-        return Err(Failure::usage("a URL does not say which image is there")
-            .next("add its digest: --image-digest sha256:…"));
+        return Err(Failure::usage("a node image that is given as a URL requires a digest")
+            .next("add the image's digest: --image-digest sha256:…"));
     }
     if let Some(place) = digest.as_ref().map(|digest| images.join(digest))
         && place.is_dir()
@@ -41,9 +43,9 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
         return Ok(place);
     }
     let make =
-        |error: std::io::Error| Failure::failed(format!("make {}: {error}", images.display()));
+        |error: std::io::Error| Failure::failed(format!("cannot write to the image cache {}: {error}", images.display()));
     std::fs::create_dir_all(images).map_err(make)?;
-    // It goes with whatever ends this.
+    // The temporary directory is removed however this function returns.
     let work = tempfile::Builder::new()
         .prefix(".new.")
         .tempdir_in(images)
@@ -55,11 +57,11 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
     let found = digest_of(&file)?;
     if let Some(digest) = digest.filter(|digest| *digest != found) {
         let message = format!(
-            "{} is another image: it has the digest {found}, not {digest}",
+            "digest mismatch: image {} has the digest {found}, but {digest} was expected",
             image.display()
         );
         return Err(Failure::refused(message)
-            .next("ask whoever told the digest, and use nothing that differs from it"));
+            .next("check the digest with whoever provided it, and do not use an image that does not match"));
     }
     let place = images.join(&found);
     if place.is_dir() {
@@ -68,7 +70,7 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
     crate::tell!("unpacking {} into {}", image.display(), place.display());
     let folder = work.path().join("image");
     std::fs::create_dir(&folder).map_err(make)?;
-    // Most of its disk is a hole.
+    // Most of the disk image is empty, so extract it as a sparse file.
     let mut tar = Command::new("tar");
     tar.args([
         "--extract",
@@ -79,13 +81,15 @@ fn unpacked_below(images: &Path, image: &Path, digest: Option<&str>) -> Result<P
     ])
     .arg(&file);
     ran(tar.arg("--directory").arg(&folder), "tar")?;
-    // What has its name is whole, also after a power cut.
+    // Flush before the rename, so that a directory with the final name is complete even after a
+    // power cut.
     sync_tree(&folder).map_err(make)?;
     std::fs::rename(&folder, &place).map_err(make)?;
     Ok(place)
 }
 
-/// Flushes a folder and everything in it. `syncfs` would do that in one call, but only Linux has it.
+/// Flushes a directory and everything in it to disk. `syncfs` would do that in one call, but only
+/// Linux has it.
 fn sync_tree(folder: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;

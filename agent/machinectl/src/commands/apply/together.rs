@@ -1,4 +1,5 @@
-//! What no machine begins with before all of them can.
+//! A preflight check for encryption key rotation, which must succeed on all control planes before
+//! any of them gets its new config.
 
 use machined_proto::v1::{ApplyConfigRequest, ApplyMode};
 
@@ -8,8 +9,9 @@ use crate::fleet;
 use crate::session::Session;
 use crate::target::Target;
 
-/// What one control plane writes with a new key, all have to read. Whoever does not know the key yet refuses the config, and
-/// then it is not given to the others either.
+/// During a rotation of the Secret encryption key, checks with a dry run that every control plane
+/// accepts its config. All must be able to read what one encrypts with the new key. A machine that
+/// does not know that key yet rejects its config, and then no config is applied.
 pub(super) async fn read_what_is_written(
     session: &Session,
     pairs: &[(Target, Document)],
@@ -43,7 +45,7 @@ pub(super) async fn read_what_is_written(
     .await;
     if asked.iter().any(|outcome| outcome.result.is_err()) {
         crate::tell!(
-            "nothing was changed on any machine: all control planes change their key together"
+            "nothing was changed on any machine: all control planes must accept the new encryption key before any of them uses it"
         );
     }
     fleet::conclude(asked)

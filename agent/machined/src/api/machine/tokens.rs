@@ -1,4 +1,4 @@
-//! The calls about bootstrap tokens.
+//! Handlers for the RPCs that create, list and delete kubelet bootstrap tokens.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -14,7 +14,7 @@ use crate::api::{complete, peer_of, tokens};
 impl Machine {
     fn current(&self) -> Result<Arc<Entry>, Status> {
         let current = self.parts.ledger.current();
-        current.ok_or_else(|| Status::failed_precondition("no config"))
+        current.ok_or_else(|| Status::failed_precondition("this machine has no config"))
     }
 
     pub(super) async fn make_token(

@@ -1,4 +1,5 @@
-//! Another version of this system: received and judged here, written by what systemd starts for that (`machine_node::upgrade::release`).
+//! Handlers for the OS upgrade and rollback RPCs. The agent receives and verifies a release; a
+//! separate systemd unit writes it to the inactive slot (see `machine_node::upgrade::release`).
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
@@ -21,17 +22,19 @@ use crate::api::audit::Record;
 use crate::api::etcd::orders::SILENCE;
 use crate::api::peer::Peer;
 
-/// What a caller hears.
+/// The stream of progress updates that the `PrepareUpgrade` RPC returns.
 pub(super) type Answers = BoxStream<'static, Result<v1::PrepareUpgradeResponse, Status>>;
 
-/// Of all the work, in per cent: until it has come, and until it is written.
+/// The share of the overall progress, in percent, that receiving the release accounts for. Writing
+/// it to disk is the rest.
 const RECEIVED: u32 = 40;
 
-/// Manifests and keys are short.
+/// The maximum size in bytes of a release's manifest, and of its list of signing keys.
 const HEAD: usize = 256 << 10;
 
 impl Machine {
-    /// Judges a release and, unless that is all that was asked for, puts it beside the system that runs.
+    /// Verifies a release and runs the preflight checks. Unless the request is a dry run, then
+    /// stages the release in the inactive slot.
     pub(super) async fn prepare(
         &self,
         peer: Peer,
@@ -41,17 +44,17 @@ impl Machine {
         let record = Record::new(&peer, "PrepareUpgrade");
         let first = timeout(SILENCE, parts.next()).await;
         let first =
-            first.map_err(|_| Status::deadline_exceeded("nothing was said of the release"))?;
+            first.map_err(|_| Status::deadline_exceeded("timed out waiting for the release manifest"))?;
         let Some(Sent::Wish(wish)) = first.transpose()?.and_then(|first| first.part) else {
             return Err(Status::invalid_argument(
-                "the first message says what the release is",
+                "the first message of the stream must contain the release manifest",
             ));
         };
         let dry_run = wish.dry_run;
         let system = self.parts.control.system();
         let judged = self.judged(wish, &system).await;
         let object = judged.as_ref().map_or_else(
-            |_| "no release".to_owned(),
+            |_| "unverified release".to_owned(),
             |(manifest, _)| manifest.version.to_string(),
         );
         let record = record.object(object);
@@ -73,7 +76,7 @@ impl Machine {
         }
         let Ok(turn) = self.upgrades.clone().try_lock_owned() else {
             return Err(Status::failed_precondition(
-                "another release is being prepared here: ask again when it is done",
+                "another release is being staged on this machine: try again when it has finished",
             ));
         };
         let (tell, answers) = mpsc::channel(16);
@@ -83,7 +86,7 @@ impl Machine {
             let object = format!("version {}", manifest.version);
             let prepared = async {
                 let blobs = parts.map(|part| part.map(release::blob));
-                // Whoever does not keep up misses a line.
+                // A client that reads too slowly misses this progress update.
                 let came = |percent| {
                     drop(tell.try_send(Ok(answer("receiving", percent * RECEIVED / 100))))
                 };
@@ -92,7 +95,7 @@ impl Machine {
                 while let Some(step) = progress.next().await {
                     let step = step.map_err(Status::failed_precondition)?;
                     let percent = RECEIVED + step.percent * (100 - RECEIVED) / 100;
-                    // It goes on, whether anybody listens or not.
+                    // Staging continues if the client has disconnected.
                     let _ = tell.send(Ok(answer(&step.step, percent))).await;
                 }
                 Ok::<_, Status>(())
@@ -101,15 +104,15 @@ impl Machine {
                 Ok(()) => drop(board.emit(
                     "upgrade",
                     object,
-                    "is prepared: it starts with machinectl upgrade",
+                    "release staged; boot it with machinectl upgrade",
                 )),
                 Err(status) => {
                     board.emit(
                         "upgrade",
                         object,
-                        format!("was not prepared: {}", status.message()),
+                        format!("cannot stage the release: {}", status.message()),
                     );
-                    // Whoever has gone does not hear it.
+                    // The send fails only if the client has disconnected.
                     let _ = tell.send(Err(status)).await;
                 }
             }
@@ -117,7 +120,8 @@ impl Machine {
         Ok(ReceiverStream::new(answers).boxed())
     }
 
-    /// What it is, and what speaks against it.
+    /// Verifies the release's signatures. Returns its manifest and the messages of the preflight
+    /// checks that failed.
     async fn judged(
         &self,
         wish: v1::UpgradeWish,
@@ -126,14 +130,14 @@ impl Machine {
         let refused = |why: String| Status::failed_precondition(why);
         if wish.manifest.len().max(wish.keys.len()) > HEAD {
             return Err(Status::invalid_argument(
-                "the head of the release is too long: is it one?",
+                "the release's manifest or key list is too large: is the file a machined release?",
             ));
         }
         let entry = self
             .parts
             .ledger
             .current()
-            .ok_or_else(|| refused("there is no config".to_owned()))?;
+            .ok_or_else(|| refused("this machine has no config".to_owned()))?;
         let own = entry.bundle.config.release_keys().join("\n");
         let own = PublicKeys::read(own.as_bytes()).unwrap_or_default();
         let roots = std::fs::read(&system.roots).unwrap_or_default();
@@ -160,18 +164,20 @@ impl Machine {
             config: &entry.bundle.config,
         };
         let mut found = refusals(&manifest, &here);
-        // It would be written over the version that is about to start, or be cut short.
+        // During an open operation, staging could overwrite the version that is about to boot, or
+        // be interrupted by the reboot.
         let open = self.parts.orders.open();
         found.extend(open.map(|open| {
             format!(
-                "{} is being carried out: wait for it, or call it off with machinectl cancel",
+                "operation {} is in progress: wait for it to finish, or cancel it with machinectl cancel",
                 open.id
             )
         }));
         Ok((manifest, found))
     }
 
-    /// Asked only where it matters to a system with these minors.
+    /// Returns the minor version of the cluster's API server. Queries the cluster only if a release
+    /// with these bundled minor versions lacks a version that this machine runs.
     async fn cluster_minor(&self, has: &Has) -> Option<u16> {
         let entry = self.parts.ledger.current()?;
         self.parts
@@ -182,7 +188,9 @@ impl Machine {
         self.parts.control.cluster_minor().await
     }
 
-    /// Why the version beside the running one may not start, as far as minors go. Of the one that ran before they are not known.
+    /// Returns an error message if the OS version in the inactive slot lacks a Kubernetes or etcd
+    /// minor version that this machine needs. If the slot holds the previous OS version, its
+    /// bundled minor versions are unknown, so any minor upgrade since then is an error.
     async fn lacks_minors(&self, system: &System) -> Option<String> {
         let (pins, other, entry) = (
             self.parts.ledger.pins(),
@@ -196,8 +204,9 @@ impl Machine {
             }
             None => pins.were_raised_on(system.running).then(|| {
                 format!(
-                    "a minor of Kubernetes or etcd was raised since version {other} ran here: machinectl upgrade with its release goes \
-                     back, if that has the minor"
+                    "Kubernetes or etcd was upgraded to a new minor version since OS version \
+                     {other} ran on this machine. To roll back, run machinectl upgrade with the \
+                     release file of {other}, which must include that minor version"
                 )
             }),
         }
@@ -271,7 +280,8 @@ impl Machine {
         answer
     }
 
-    /// Restarts the machine with the other version that is here.
+    /// Submits an operation that reboots the machine into the OS version in the inactive slot.
+    /// Returns the operation's ID.
     pub(super) async fn start_other(
         &self,
         peer: &Peer,
@@ -307,7 +317,8 @@ impl Machine {
     }
 }
 
-/// Of this machine's status.
+/// Builds the OS version section of the machine's status: the versions in both slots and the result
+/// of the last upgrade.
 pub(super) fn versions(system: &System) -> v1::SystemVersions {
     let trial = system.trial.as_ref().filter(|trial| trial.to.is_some());
     let outcome = trial.and_then(|trial| trial.outcome.as_ref());

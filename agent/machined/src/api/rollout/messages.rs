@@ -1,4 +1,4 @@
-//! A rollout in protobuf's terms.
+//! Converts rollouts and their options to and from protobuf messages.
 
 use std::str::FromStr;
 
@@ -8,7 +8,7 @@ use machined_proto::v1;
 
 use crate::rollout::orders::Started;
 
-/// What is left out has its default.
+/// Parses the options of a rollout request. Unset fields get their default values.
 pub(super) fn options(given: &v1::RolloutOptions) -> Result<Options, String> {
     fn all<T: FromStr<Err = String>>(field: &str, texts: &[String]) -> Result<Vec<T>, String> {
         texts
@@ -50,7 +50,7 @@ pub(super) fn goal(kubernetes: &str, etcd: &str) -> Result<Goal, String> {
     })
 }
 
-/// Without its machines.
+/// Converts a rollout to protobuf, without the per-machine details.
 pub(in crate::api) fn summary(rollout: &Rollout) -> v1::Rollout {
     let (options, count) = (&rollout.options, |count: usize| {
         u32::try_from(count).unwrap_or(u32::MAX)
