@@ -1,4 +1,5 @@
-//! The contexts file: which clusters this person talks to, and as whom.
+//! Reads and writes the contexts file, which stores the user's clusters with their machine
+//! addresses and client credentials, much like a kubeconfig.
 
 use std::path::{Path, PathBuf};
 
@@ -9,28 +10,28 @@ use crate::failure::Failure;
 use crate::files::{self, Access};
 use crate::target::Node;
 
-/// The file's version.
+/// The `apiVersion` of the contexts file format.
 const API_VERSION: &str = "machinectl/v1";
 
-/// One cluster and one identity in it.
+/// A named cluster with its machine addresses and the client credentials for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
-    /// What `--context` says.
+    /// The name that selects this context with `--context`.
     pub name: String,
-    /// The machines of the cluster, by name.
+    /// The names and addresses of the cluster's machines.
     #[serde(default)]
     pub nodes: Vec<Node>,
-    /// The machine CA's certificate, PEM.
+    /// The machine CA certificate in PEM format.
     pub ca: String,
-    /// The client certificate, PEM.
+    /// The client certificate in PEM format.
     pub certificate: String,
-    /// Its key, PEM.
+    /// The client's private key in PEM format.
     #[serde(serialize_with = "expose", deserialize_with = "hide")]
     pub key: Secret,
 }
 
-// The one place where a key leaves its wrapper: a file of mode 0600.
+// Serializes the key in plain text. This is only used for the contexts file, which has mode 0600.
 fn expose<S: Serializer>(key: &Secret, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(key.expose())
 }
@@ -50,17 +51,18 @@ struct Written {
     contexts: Vec<Context>,
 }
 
-/// The contexts file in memory.
+/// The loaded contexts file.
 #[derive(Debug)]
 pub struct Contexts {
     path: PathBuf,
-    /// Held by who is to change the file, for as long as this lives.
+    /// The file lock, held until this value is dropped if the file was loaded for an update.
     lock: Option<std::fs::File>,
     current: Option<String>,
     contexts: Vec<Context>,
 }
 
-/// Where the contexts file is: `MACHINECTL_CONFIG`, or below the user's config folder.
+/// Returns the path of the contexts file: `MACHINECTL_CONFIG`, or else `machinectl/config.yaml` in
+/// the user's config directory.
 pub fn default_path() -> Result<PathBuf, Failure> {
     if let Some(path) = std::env::var_os("MACHINECTL_CONFIG").filter(|path| !path.is_empty()) {
         return Ok(path.into());
@@ -68,7 +70,8 @@ pub fn default_path() -> Result<PathBuf, Failure> {
     Ok(user_folder("XDG_CONFIG_HOME", ".config")?.join("machinectl/config.yaml"))
 }
 
-/// A folder of the XDG base directory specification.
+/// Returns an XDG base directory: the absolute path in the environment variable, or else
+/// `below_home` in the home directory.
 pub fn user_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
     match std::env::var_os(variable)
         .map(PathBuf::from)
@@ -79,17 +82,17 @@ pub fn user_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure>
     }
 }
 
-/// The user's home folder.
+/// Returns the user's home directory from `HOME`.
 pub fn home() -> Result<PathBuf, Failure> {
     let home = std::env::var_os("HOME")
         .map(PathBuf::from)
         .filter(|path| path.is_absolute());
-    home.ok_or_else(|| Failure::usage("HOME does not say where your files are"))
+    home.ok_or_else(|| Failure::usage("cannot find the home directory: HOME is not set to an absolute path"))
 }
 
 impl Contexts {
-    /// Reads the contexts file to change it: whoever else wants that waits until it is done, so that
-    /// no change is lost.
+    /// Locks and reads the contexts file for an update. Other writers wait until the returned value
+    /// is dropped, so that no change is lost.
     pub fn load_to_change(path: &Path) -> Result<Self, Failure> {
         let lock = files::lock(&path.with_extension("lock"))?;
         let mut contexts = Self::load(path)?;
@@ -97,7 +100,7 @@ impl Contexts {
         Ok(contexts)
     }
 
-    /// Reads the contexts file; one that is not there is empty.
+    /// Reads the contexts file. A missing file is treated as empty.
     pub fn load(path: &Path) -> Result<Self, Failure> {
         let path = path.to_owned();
         let seen = path.symlink_metadata();
@@ -111,16 +114,17 @@ impl Contexts {
         }
         warn_of_readers(&path);
         let text = files::read_text(&path)?;
-        // No snippet: the lines around a typo may be those of a key.
+        // Leave source snippets out of errors, because the lines around a typo may contain a
+        // private key.
         let options = serde_saphyr::options! { with_snippet: false };
         let written: Written =
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
-                Failure::usage(format!("contexts file {}: {error}", path.display()))
-                    .next("repair it, or name another with MACHINECTL_CONFIG")
+                Failure::usage(format!("cannot parse the contexts file {}: {error}", path.display()))
+                    .next("fix the file, or point MACHINECTL_CONFIG at another contexts file")
             })?;
         if written.api_version != API_VERSION {
             return Err(Failure::usage(format!(
-                "contexts file {} has apiVersion {}; this machinectl knows {API_VERSION}",
+                "the contexts file {} has apiVersion {}, but this machinectl supports only {API_VERSION}",
                 path.display(),
                 written.api_version
             )));
@@ -133,7 +137,7 @@ impl Contexts {
         })
     }
 
-    /// Writes the file, readable by its owner only.
+    /// Saves the contexts file, readable only by its owner.
     pub fn save(&self) -> Result<(), Failure> {
         let written = Written {
             api_version: API_VERSION.into(),
@@ -141,36 +145,37 @@ impl Contexts {
             contexts: self.contexts.clone(),
         };
         let text = serde_saphyr::to_string(&written)
-            .map_err(|error| Failure::failed(format!("write contexts: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot serialize the contexts file: {error}")))?;
         files::write(&self.path, text.as_bytes(), Access::Owner)
     }
 
-    /// Where the file is.
+    /// Returns the path of the contexts file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Every context, as written.
+    /// Returns all contexts, in file order.
     pub fn all(&self) -> &[Context] {
         &self.contexts
     }
 
-    /// The name of the one used without `--context`.
+    /// Returns the name of the current context, which is used when `--context` is not given.
     pub fn current(&self) -> Option<&str> {
         self.current.as_deref()
     }
 
-    /// The context meant by `--context`, else the current one, else the only one.
+    /// Returns the requested context. If none is requested, returns the current context, or else
+    /// the only context.
     pub fn choose(&self, asked: Option<&str>) -> Result<&Context, Failure> {
         let Some(name) = asked.or(self.current()) else {
             return match self.contexts.as_slice() {
                 [only] => Ok(only),
                 [] => Err(
-                    Failure::usage(format!("no context in {}", self.path.display())).next(
-                        "machinectl gen config … makes one; machinectl context add brings one",
+                    Failure::usage(format!("no context is defined in {}", self.path.display())).next(
+                        "create a cluster with machinectl gen config …, or add an existing one with machinectl context add",
                     ),
                 ),
-                _ => Err(Failure::usage("several contexts and none is current")
+                _ => Err(Failure::usage("several contexts exist, but none is set as the current context")
                     .next("machinectl context use NAME")),
             };
         };
@@ -182,23 +187,23 @@ impl Contexts {
                 names.join(", ")
             };
             Failure::usage(format!(
-                "no context {name} in {} (it has: {known})",
+                "no context named {name} in {} (available: {known})",
                 self.path.display()
             ))
         })
     }
 
-    /// A context by name.
+    /// Returns the context with this name, if any.
     pub fn find(&self, name: &str) -> Option<&Context> {
         self.contexts.iter().find(|context| context.name == name)
     }
 
-    /// Adds a context. One of the same name is replaced if it is of the same
-    /// cluster (the same CA) or if `force` says so; of the same cluster, its nodes
-    /// stay where the new one names none.
+    /// Adds a context. An existing context of the same name is replaced only if it has the same CA
+    /// or `force` is set. With the same CA, the existing nodes are kept if the new context lists
+    /// none.
     pub fn add(&mut self, mut context: Context, force: bool) -> Result<(), Failure> {
         if context.name.is_empty() {
-            return Err(Failure::usage("a context needs a name"));
+            return Err(Failure::usage("the context name must not be empty"));
         }
         match self
             .contexts
@@ -213,24 +218,24 @@ impl Contexts {
             }
             Some(_) => {
                 return Err(Failure::usage(format!(
-                    "context {} exists already and belongs to another cluster",
+                    "context {} already exists and belongs to another cluster",
                     context.name
                 ))
-                .next("choose another name, or say --force to replace it"));
+                .next("choose another name, or pass --force to replace the context"));
             }
             None => self.contexts.push(context),
         }
         Ok(())
     }
 
-    /// Makes a context the current one.
+    /// Sets the current context. Fails if no context has this name.
     pub fn make_current(&mut self, name: &str) -> Result<(), Failure> {
         self.choose(Some(name))?;
         self.current = Some(name.to_owned());
         Ok(())
     }
 
-    /// Takes a context out.
+    /// Removes the named context. If it was the current context, no context is current afterwards.
     pub fn remove(&mut self, name: &str) -> Result<(), Failure> {
         self.choose(Some(name))?;
         self.contexts.retain(|context| context.name != name);
@@ -241,7 +246,7 @@ impl Contexts {
     }
 }
 
-/// Says so where others may read a file with a key.
+/// Prints a warning if a file that contains a private key is accessible to other users.
 pub fn warn_of_readers(path: &Path) {
     use std::os::unix::fs::PermissionsExt;
     let open = path.metadata().is_ok_and(|meta| {
@@ -250,7 +255,7 @@ pub fn warn_of_readers(path: &Path) {
     if open {
         let close = crate::command!("chmod 600 {}", path.display());
         crate::tell!(
-            "warning: {} holds a key and others may read it: {close}",
+            "warning: {} contains a private key and other users can read it; restrict it with: {close}",
             path.display()
         );
     }

@@ -1,4 +1,4 @@
-//! Document streams on the workstation: read, joined with their secrets, checked.
+//! Reads and validates local machine config files, and combines them with the cluster's secrets.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -9,48 +9,52 @@ use machine_pki::Secret;
 use crate::failure::Failure;
 use crate::files;
 
-/// One file's document stream: what is sent, and what it says.
+/// A validated machine config file: the YAML to send to the machine, and its parsed form.
 #[derive(Debug)]
 pub struct Document {
-    /// Where it is from.
+    /// The file that the config was read from.
     pub path: PathBuf,
-    /// What is sent.
+    /// The YAML stream that is sent to the machine, including any secrets.
     pub stream: Secret,
-    /// What it says.
+    /// The parsed config and secrets.
     pub bundle: Bundle,
 }
 
 impl Document {
-    /// The machine it is for.
+    /// Returns the hostname of the machine that this config is for.
     pub fn hostname(&self) -> String {
         self.bundle.config.hostname().to_string()
     }
 }
 
-/// What a file is.
+/// The content of a valid input file: a machine config, cluster secrets, or a seed's network
+/// config.
 #[derive(Debug)]
 pub enum Found {
-    /// A machine's config, perhaps with its secrets.
+    /// A machine config, with or without secrets.
     Machine(Box<Document>),
-    /// A cluster's secrets and nothing else.
+    /// A file that contains only a cluster's secrets.
     Secrets(PathBuf),
     /// The `network-config` of a NoCloud seed.
     SeedNetwork(PathBuf),
 }
 
-/// Why a file is neither.
+/// An input file that is unreadable or invalid, with its problems.
 #[derive(Debug)]
 pub struct Refusal {
-    /// Where it is from.
+    /// The path of the unreadable or invalid file.
     pub path: PathBuf,
-    /// All of it, for a person.
+    /// The error to show to the user, which lists all problems.
     pub failure: Failure,
-    /// Each problem with the file that it is in, where the file could be read.
+    /// Each problem with the file that contains it. Empty if the file could not be read.
     pub problems: Vec<(PathBuf, Problem)>,
 }
 
-/// Reads machines' files, each with the secrets added where given. Problems of all files are told at once. The cluster's
-/// secrets among them are left out: whoever names a folder's files names them too.
+/// Reads machine config files, adding the secrets from `secrets` to each if given. Reports the
+/// problems of all files together.
+///
+/// Files that contain only cluster secrets are skipped, because a glob over a config directory
+/// matches them too.
 pub fn read(paths: &[PathBuf], secrets: Option<&Path>) -> Result<Vec<Document>, Failure> {
     let (mut documents, mut apart, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     for found in each(paths, secrets)? {
@@ -70,21 +74,21 @@ pub fn read(paths: &[PathBuf], secrets: Option<&Path>) -> Result<Vec<Document>, 
     }
     if let (true, true, Some(path)) = (documents.is_empty(), refused.is_empty(), apart.first()) {
         let message = format!(
-            "{}: it holds a cluster's secrets, and no machine's config",
+            "{} contains only cluster secrets, not a machine config",
             path.display()
         );
-        return Err(Failure::refused(message).next("name the files of machines, such as cp1.yaml"));
+        return Err(Failure::refused(message).next("specify machine config files, such as cp1.yaml"));
     }
     if !refused.is_empty() {
         return Err(together(refused));
     }
     for path in apart {
-        crate::tell!("note: {} is no machine's: left out", path.display());
+        crate::tell!("note: skipping {}, which is not a machine config", path.display());
     }
     Ok(documents)
 }
 
-/// The YAML files of each folder among these, in its place.
+/// Replaces each directory in `paths` with the YAML files that it contains.
 pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
     let mut all = Vec::new();
     for path in paths {
@@ -93,7 +97,7 @@ pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
             continue;
         }
         let unread = |error: std::io::Error| {
-            Failure::usage(format!("read {}: {}", path.display(), files::plain(&error)))
+            Failure::usage(format!("cannot read {}: {}", path.display(), files::plain(&error)))
         };
         let entries = std::fs::read_dir(&path).map_err(unread)?;
         let mut found: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
@@ -103,8 +107,8 @@ pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
         });
         if found.is_empty() {
             return Err(
-                Failure::usage(format!("{} has no YAML file", path.display()))
-                    .next("name a machine's config, or the folder that gen config wrote"),
+                Failure::usage(format!("{} contains no YAML files", path.display()))
+                    .next("specify a machine config file, or the directory that `gen config` wrote"),
             );
         }
         found.sort();
@@ -113,14 +117,14 @@ pub fn of_folders(paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
     Ok(all)
 }
 
-/// The refusals of several files as one.
+/// Combines the errors of several invalid files into one failure.
 pub fn together(refused: Vec<Refusal>) -> Failure {
     let told: Vec<_> = refused
         .iter()
         .map(|one| one.failure.message.clone())
         .collect();
     let message = told.join("\n");
-    // A file that could not be read is no document that is wrong.
+    // An unreadable file keeps its own exit code, which differs from that of an invalid config.
     let unread = refused.into_iter().find(|one| one.problems.is_empty());
     match unread {
         Some(one) => Failure {
@@ -131,7 +135,7 @@ pub fn together(refused: Vec<Refusal>) -> Failure {
     }
 }
 
-/// Reads files, each with the secrets added where given.
+/// Parses each file, adding the secrets from `secrets` if given, and returns one result per file.
 pub fn each(
     paths: &[PathBuf],
     secrets: Option<&Path>,
@@ -168,7 +172,7 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
         Some(rest) => {
             if secrets.is_none() {
                 crate::tell!(
-                    "note: {}: its secrets are redacted and left out: a machine keeps those that it has",
+                    "note: {}: ignoring the redacted secrets; the machine keeps its current secrets",
                     path.display()
                 );
             }
@@ -177,7 +181,8 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
         None => own,
     };
     let lines = own.split(|byte| *byte == b'\n').count() - usize::from(own.ends_with(b"\n"));
-    // What is wrong with the config hides in what its machine may not hold of a whole cluster's secrets.
+    // If the config itself is invalid, parse it alone. Its problems would otherwise be buried under
+    // errors about cluster secrets that this machine may not hold.
     let wrong = |secrets: &[u8]| {
         machine_config::read(&own).is_err() && machine_config::read_secrets(secrets).is_ok()
     };
@@ -195,7 +200,7 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
                     line: 0,
                     column: 0,
                     path: String::new(),
-                    message: "there are no secrets in it".to_owned(),
+                    message: "the file contains no cluster secrets".to_owned(),
                     hint: None,
                     conflicts_with_pod_subnet: false,
                 },
@@ -210,7 +215,7 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
                 })));
             }
             Err(_) => {
-                let failure = Failure::refused(format!("{}: not UTF-8", path.display()));
+                let failure = Failure::refused(format!("{} is not valid UTF-8", path.display()));
                 return Err(refusal(failure, Vec::new()));
             }
         },
@@ -225,15 +230,15 @@ fn one(path: &Path, secrets: Option<(&Path, &[u8])>) -> Result<Found, Refusal> {
     Err(refusal(told(path, &problems), problems))
 }
 
-/// Reads a cluster's secrets.
+/// Reads and validates a cluster secrets file.
 pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
     crate::context::warn_of_readers(path);
-    let own = "name the cluster's own, which gen config writes beside the configs: --secrets FOLDER/secrets.yaml";
+    let own = "specify the cluster's secrets file, which `gen config` writes next to the configs: --secrets FOLDER/secrets.yaml";
     let bytes = files::read(path).map_err(|failure| failure.next(own))?;
     machine_config::read_secrets(&bytes).map_err(|problems| match machine_config::read(&bytes) {
-        // It has those that this machine needs, at most.
+        // A machine config holds at most the secrets that this one machine needs.
         Ok(bundle) => Failure::refused(format!(
-            "{} is the config of {}, and no cluster's secrets",
+            "{} is the config of machine {}, not a cluster secrets file",
             path.display(),
             bundle.config.hostname()
         ))
@@ -242,7 +247,9 @@ pub fn read_secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
     })
 }
 
-/// The config with what its machine may hold of the whole cluster's secrets; none where these are one machine's.
+/// Returns the config combined with the subset of the cluster secrets that its machine may hold.
+/// Returns `None` for a control plane, a config that already has secrets, or secrets that are not a
+/// whole cluster's.
 fn with_part(own: &[u8], secrets: &[u8]) -> Option<Vec<u8>> {
     let bundle = machine_config::read(own).ok()?;
     if bundle.secrets.is_some() || bundle.config.role().is_control_plane() {
@@ -267,7 +274,8 @@ fn with_secrets(mut stream: Vec<u8>, secrets: Option<&[u8]>) -> Vec<u8> {
     stream
 }
 
-/// Each problem with its own file, of those that a stream is put together from: each with how many lines came before it.
+/// Maps each problem in a concatenated stream back to its source file and line. `files` lists each
+/// file with the number of lines that precede it in the stream.
 fn places(files: &[(&Path, usize)], problems: &Problems) -> Vec<(PathBuf, Problem)> {
     let first = files.first().map_or(Path::new(""), |(path, _)| path);
     let each = problems.iter().map(|problem| {
@@ -283,7 +291,7 @@ fn places(files: &[(&Path, usize)], problems: &Problems) -> Vec<(PathBuf, Proble
     each.collect()
 }
 
-/// `file:line:column path: message (hint)`, one a line.
+/// Builds a failure that lists one problem per line, as `file:line:column path: message (hint)`.
 fn told(path: &Path, problems: &[(PathBuf, Problem)]) -> Failure {
     let mut text = match problems.len() {
         1 => format!("{}: 1 problem", path.display()),

@@ -1,4 +1,4 @@
-//! Copies that were encrypted before they left their machine, in the format of `age`.
+//! Decrypts etcd backups that a machine encrypted in the `age` format before uploading them.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek};
@@ -8,12 +8,13 @@ use age::{Decryptor, IdentityFile};
 
 use crate::failure::Failure;
 
-/// How such files begin.
+/// The first bytes of every `age` file.
 const BEGINNING: &[u8] = b"age-encryption.org/";
 
-/// The file as it is where it is not encrypted, or a nameless one with what is in it.
+/// Returns the file unchanged if it is not encrypted, or else an unnamed temporary file with the
+/// decrypted content.
 pub fn plain(mut file: File, path: &Path, identity: Option<&Path>) -> Result<File, Failure> {
-    let failed = |e: std::io::Error| Failure::usage(format!("read {}: {e}", path.display()));
+    let failed = |e: std::io::Error| Failure::usage(format!("cannot read {}: {e}", path.display()));
     let mut begins = Vec::new();
     let head = file.by_ref().take(BEGINNING.len() as u64);
     BufReader::new(head)
@@ -25,19 +26,19 @@ pub fn plain(mut file: File, path: &Path, identity: Option<&Path>) -> Result<Fil
     }
     let Some(identity) = identity else {
         return Err(
-            Failure::usage(format!("{} is encrypted", path.display())).next(
-                "say --identity FILE: with the private key that belongs to one of its recipients",
+            Failure::usage(format!("{} is encrypted with age", path.display())).next(
+                "pass --identity FILE with the private key of one of the backup's recipients",
             ),
         );
     };
-    let unfit = |why: String| Failure::usage(format!("read {}: {why}", identity.display()));
+    let unfit = |why: String| Failure::usage(format!("cannot read the identity file {}: {why}", identity.display()));
     let keys = File::open(identity).map_err(|e| unfit(e.to_string()))?;
     let keys = IdentityFile::from_buffer(BufReader::new(keys)).map_err(|e| unfit(e.to_string()))?;
     let keys = keys.into_identities().map_err(|e| unfit(e.to_string()))?;
     let undone = |why: String| {
         let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
-        Failure::usage(format!("decrypt {}: {why}", path.display())).next(format!(
-            "{} has to have the private key of one of its recipients",
+        Failure::usage(format!("cannot decrypt {}: {why}", path.display())).next(format!(
+            "{} must contain the private key of one of the backup's recipients",
             identity.display()
         ))
     };
@@ -45,8 +46,9 @@ pub fn plain(mut file: File, path: &Path, identity: Option<&Path>) -> Result<Fil
     let encrypted = encrypted.map_err(|e| undone(e.to_string()))?;
     let keys = keys.iter().map(|key| &**key as &dyn age::Identity);
     let mut data = encrypted.decrypt(keys).map_err(|e| undone(e.to_string()))?;
-    // It has no name: nothing is left of it, whatever becomes of this process.
-    let kept = |e: std::io::Error| Failure::failed(format!("decrypt {}: {e}", path.display()));
+    // The temporary file is unnamed, so no plain text is left behind even if this process is
+    // killed.
+    let kept = |e: std::io::Error| Failure::failed(format!("cannot decrypt {}: {e}", path.display()));
     let mut out = tempfile::tempfile().map_err(kept)?;
     std::io::copy(&mut data, &mut out).map_err(kept)?;
     out.rewind().map_err(kept)?;

@@ -1,5 +1,6 @@
-//! A machine's first config. Both sides prove themselves before a byte of it is sent:
-//! by certificates of the machine CA, or by the code on the machine's console.
+//! Sends a machine its first config. Both sides authenticate before any of the config is sent,
+//! either with certificates from the machine CA or with the enrollment code on the machine's
+//! console.
 
 use jiff::Timestamp;
 use machine_pki::code::{EnrolmentCode, Side};
@@ -9,16 +10,17 @@ use crate::client::{self, Limits, Link};
 use crate::failure::{Failure, Kind};
 use crate::target::Target;
 
-/// Reads a code as typed. Its checksum finds mistyped ones before a machine is asked,
-/// which allows few attempts.
+/// Parses an enrollment code. Its checksum catches typos before the machine is contacted, which
+/// matters because a machine allows only a few attempts.
 pub fn code(text: &str) -> Result<EnrolmentCode, Failure> {
     EnrolmentCode::parse(text).map_err(|error| {
-        Failure::usage(format!("the code: {error}"))
-            .next("type it as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX")
+        Failure::usage(format!("invalid enrollment code: {error}"))
+            .next("type the code exactly as the machine's console shows it: XXXXX-XXXXX-XXXXX-XXXXX")
     })
 }
 
-/// Enrols a machine that shows a code.
+/// Sends a machine its first config, authenticating with the enrollment code from its console.
+/// Returns the config generation.
 pub async fn by_code(
     target: &Target,
     code: &EnrolmentCode,
@@ -30,19 +32,22 @@ pub async fn by_code(
     send(&link, document, dry_run).await
 }
 
-/// A connection on which both ends have shown that they know the code. Everything happens on this one: both
-/// proofs are over its TLS exporter, so a man in the middle, who has two connections
-/// with two exporters, can neither make nor pass on a proof.
+/// Opens a connection on which both sides have proved that they know the enrollment code. All later
+/// calls must use this connection.
+///
+/// Both proofs are bound to the connection's TLS exporter. A man in the middle has two connections
+/// with different exporters, so it can neither forge nor relay a proof.
 pub async fn proven(
     target: &Target,
     code: &EnrolmentCode,
     limits: Limits,
 ) -> Result<Link, Failure> {
     let link = client::connect_unproven(target, limits).await?;
-    // Unproven, so good only for a friendlier refusal than the one that would follow.
+    // The peer is not authenticated yet, so its certificate is used only to give a clearer error
+    // than the machine's refusal.
     if link.is_configured() {
-        return Err(Failure::failed(format!("{target} has a config already"))
-            .next("leave --code out to replace its config"));
+        return Err(Failure::failed(format!("{target} already has a config"))
+            .next("omit --code to replace the machine's config"));
     }
     let proof = code.proof(Side::Client, link.exporter()).to_vec();
     let answer = link
@@ -51,18 +56,18 @@ pub async fn proven(
     let answer = answer.map_err(|failure| code_refused(target, failure))?;
     if !code.verify(Side::Machine, link.exporter(), &answer.proof) {
         return Err(Failure::not_permitted(format!(
-            "{target} could not prove that it knows the code. Nothing of the config was sent"
+            "{target} could not prove that it knows the enrollment code; the config was not sent"
         ))
         .next(
-            "this is another machine than the one whose console you read, or something between \
-             you and it pretends to be it: check the address and the network before you go on",
+            "this is not the machine whose console showed the code, or a man in the middle is \
+             impersonating it: check the address and the network before you continue",
         ));
     }
     Ok(link)
 }
 
-/// Enrols a machine that was given its enrolment bundle before boot; the certificates
-/// of both sides have been checked when `link` was opened.
+/// Sends the first config to a machine that received an enrollment bundle before boot. Both sides'
+/// certificates were verified when `link` was opened.
 pub async fn by_credential(link: &Link, document: &[u8], dry_run: bool) -> Result<u64, Failure> {
     send(link, document, dry_run).await
 }
@@ -82,12 +87,12 @@ async fn send(link: &Link, document: &[u8], dry_run: bool) -> Result<u64, Failur
 fn code_refused(target: &Target, failure: Failure) -> Failure {
     match failure.kind {
         Kind::NotPermitted => Failure::not_permitted(format!(
-            "{target} refused the code. Nothing of the config was sent\n  {}",
+            "{target} rejected the enrollment code; the config was not sent\n  {}",
             failure.message
         ))
         .next(
-            "is it this machine's code, and the newest on its console? A code works once. If it \
-             is right, something between you and the machine pretends to be it",
+            "check that this is the newest code on this machine's console; a code works only \
+             once. If the code is correct, a man in the middle may be impersonating the machine",
         ),
         _ => failure,
     }

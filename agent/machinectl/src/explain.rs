@@ -1,4 +1,5 @@
-//! Network, TLS and call failures in plain words: what happened, most likely why, what next.
+//! Turns network, TLS and gRPC errors into messages that state what happened, the likely cause and
+//! the next step.
 
 use std::error::Error;
 use std::io;
@@ -18,17 +19,18 @@ use crate::time;
 use crate::tls;
 use crate::tls_error::Notes;
 
-/// A certificate as PEM, for `machine_pki::inspect`.
+/// Encodes a DER certificate as PEM, for `machine_pki::inspect`.
 pub fn pem(der: &CertificateDer<'_>) -> String {
     let body = data_encoding::BASE64.encode(der);
     format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n")
 }
 
-/// Refuses early what the machine would refuse late and darkly: an expired identity.
+/// Fails if the context's client certificate is unusable or expired. The machine would otherwise
+/// reject it later with an obscure TLS error.
 pub fn own_certificate(context: &Context) -> Result<(), Failure> {
     let facts = machine_pki::inspect(&context.certificate).map_err(|error| {
         Failure::usage(format!(
-            "context {}: its certificate: {error}",
+            "context {}: invalid client certificate: {error}",
             context.name
         ))
     })?;
@@ -39,15 +41,15 @@ pub fn own_certificate(context: &Context) -> Result<(), Failure> {
     if now < facts.not_before {
         let when = time::shown(facts.not_before.saturating_mul(1000));
         return Err(Failure::not_permitted(format!(
-            "context {}: the client certificate of {} begins only on {when}",
+            "context {}: the client certificate for {} is not valid until {when}",
             context.name, facts.common_name
         ))
-        .next("this computer's clock is behind: set it"));
+        .next("this computer's clock is probably behind; correct it"));
     }
     if now > facts.not_after {
         let when = time::shown(facts.not_after.saturating_mul(1000));
         return Err(Failure::not_permitted(format!(
-            "context {}: the client certificate of {} expired on {when}",
+            "context {}: the client certificate for {} expired on {when}",
             context.name, facts.common_name
         ))
         .next(identity::renewal(context, &facts)));
@@ -55,48 +57,48 @@ pub fn own_certificate(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Nothing came back while connecting.
+/// Returns the failure for a connection attempt that timed out.
 pub fn no_answer(target: &Target, waited: Duration) -> Failure {
     Failure::unreachable(format!(
-        "{target} does not answer within {}",
+        "{target} did not respond within {}",
         time::span(waited)
     ))
-    .next("is the machine on, is the address right, does a firewall drop the port?")
+    .next("check that the machine is on, that the address is correct, and that no firewall blocks the port")
 }
 
-/// A call took too long.
+/// Returns the failure for an API call that timed out.
 pub fn call_too_long(target: &Target, verb: &str, waited: Duration) -> Failure {
     Failure::unreachable(format!(
-        "{target}: {verb}: no answer within {}",
+        "{target}: {verb}: no response within {}",
         time::span(waited)
     ))
-    .next("the machine may be busy; --request-timeout allows more time")
+    .next("the machine may be busy; allow more time with --request-timeout")
 }
 
-/// TCP failures.
+/// Explains an error from opening a TCP connection to a machine.
 pub fn tcp(target: &Target, error: &io::Error) -> Failure {
     use io::ErrorKind as E;
     let (what, next) = match error.kind() {
         E::ConnectionRefused => (
-            "the connection was refused: nothing listens there",
+            "connection refused: nothing is listening on that port",
             Some("the machine may still be booting, or the port is wrong"),
         ),
         E::TimedOut => (
-            "no answer",
-            Some("is the machine on and the address right?"),
+            "the connection timed out",
+            Some("check that the machine is on and that the address is correct"),
         ),
         E::HostUnreachable | E::NetworkUnreachable => (
             "there is no route to that address",
             Some("check the address and your network"),
         ),
-        E::AddrNotAvailable => ("the address is not usable from here", None),
+        E::AddrNotAvailable => ("the address cannot be used from this computer", None),
         _ if error.raw_os_error().is_none() => (
-            "the name is not known (DNS)",
-            Some("use an address: -n NAME=ADDRESS"),
+            "cannot resolve the host name (DNS)",
+            Some("use an IP address: -n NAME=ADDRESS"),
         ),
         _ => {
             return Failure::unreachable(format!(
-                "{target}: connect: {}",
+                "{target}: cannot connect: {}",
                 crate::files::plain(error)
             ));
         }
@@ -108,7 +110,7 @@ pub fn tcp(target: &Target, error: &io::Error) -> Failure {
     }
 }
 
-/// Failures while TLS is being set up.
+/// Explains an error from the TLS handshake with a machine.
 pub fn handshake(target: &Target, error: &io::Error) -> Failure {
     match error
         .get_ref()
@@ -117,8 +119,8 @@ pub fn handshake(target: &Target, error: &io::Error) -> Failure {
         Some(tls) => tls_error(target, tls),
         None => match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-                Failure::unreachable(format!("{target}: the connection was closed at once"))
-                    .next("the machine may still be booting; is this its machine API port?")
+                Failure::unreachable(format!("{target}: the connection was closed during the TLS handshake"))
+                    .next("the machine may still be booting; also check that this is the machine API port")
             }
             _ => Failure::unreachable(format!("{target}: {}", crate::files::plain(error))),
         },
@@ -131,45 +133,47 @@ fn tls_error(target: &Target, error: &rustls::Error) -> Failure {
     match error {
         E::InvalidCertificate(C::UnknownIssuer | C::BadSignature | C::Other(_)) => {
             Failure::not_permitted(format!(
-                "{target}: its certificate is not from this context's machine CA"
+                "{target}: the machine's certificate was not issued by this context's machine CA"
             ))
             .next(
-                "either it belongs to another cluster (check --context and the address), or it is in \
-                 maintenance and shows a code on its console: apply-config --code CODE",
+                "either the machine belongs to another cluster (check --context and the address), \
+                 or it is in maintenance mode and shows an enrollment code on its console: \
+                 apply-config --code CODE",
             )
         }
         E::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
-            Failure::not_permitted(format!("{target}: its certificate has expired"))
-                .next("is one of the two clocks wrong? A machine renews its own certificate; a worker has it signed by a \
-                       control plane, at whose port 50000 it must arrive")
+            Failure::not_permitted(format!("{target}: the machine's certificate has expired"))
+                .next("check the clocks of this computer and the machine. Machines renew their \
+                 certificates automatically, but a worker must reach a control plane on port \
+                 50000 to get its certificate signed")
         }
         E::InvalidCertificate(C::NotValidYet | C::NotValidYetContext { .. }) => {
-            Failure::not_permitted(format!("{target}: its certificate is not valid yet"))
-                .next("one of the two clocks is wrong: compare them")
+            Failure::not_permitted(format!("{target}: the machine's certificate is not valid yet"))
+                .next("compare the clocks of this computer and the machine: one of them is wrong")
         }
         E::InvalidCertificate(C::NotValidForName | C::NotValidForNameContext { .. }) => {
             Failure::not_permitted(format!(
-                "{target}: it is of this cluster, but its certificate is not for {}",
+                "{target}: the machine belongs to this cluster, but its certificate is not valid for the name {}",
                 target.server_name()
             ))
-            .next("name the node as its config does: -n HOSTNAME=ADDRESS")
+            .next("use the hostname from the machine's config: -n HOSTNAME=ADDRESS")
         }
         E::AlertReceived(alert) => alert_received(target, *alert),
         E::InvalidMessage(_) | E::InappropriateHandshakeMessage { .. } => {
-            Failure::unreachable(format!("{target}: what listens there does not speak TLS"))
-                .next("is this the machine API's port? It is 50000 unless forwarded")
+            Failure::unreachable(format!("{target}: the server on that port does not use TLS"))
+                .next("check that this is the machine API port, which is 50000 unless it is forwarded")
         }
         E::NoApplicationProtocol => {
-            Failure::unreachable(format!("{target}: what listens there is no machine API"))
+            Failure::unreachable(format!("{target}: the server on that port is not a machine API"))
         }
         E::General(why) if why == tls::ON_MEDIUM => {
-            Failure::failed(format!("{target}: it has started from a medium, and has no config yet"))
+            Failure::failed(format!("{target}: the machine booted from an installer image and has no config yet"))
                 .next(command!(
                     "machinectl install -n {} -f FILE",
                     format!("{}={}", target.label(), target.address())
                 ))
         }
-        other => Failure::failed(format!("{target}: TLS: {other}")),
+        other => Failure::failed(format!("{target}: TLS error: {other}")),
     }
 }
 
@@ -177,11 +181,12 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
     use AlertDescription as A;
     match alert {
         A::CertificateExpired => Failure::not_permitted(format!(
-            "{target}: by its clock your certificate has expired or is not valid yet"
+            "{target}: according to the machine's clock, your client certificate has expired or is not valid yet"
         ))
         .next(
-            "by this computer's clock it is valid, so one of the two clocks is wrong; the \
-             machine's console says so where it knows (clock-wrong)",
+            "the certificate is valid according to this computer's clock, so one of the two \
+             clocks is wrong; if the machine has detected that, its console shows the condition \
+             clock-wrong",
         ),
         A::UnknownCA
         | A::BadCertificate
@@ -190,47 +195,47 @@ fn alert_received(target: &Target, alert: AlertDescription) -> Failure {
         | A::DecryptError
         | A::AccessDenied
         | A::UnsupportedCertificate => Failure::not_permitted(format!(
-            "{target}: it does not accept your client certificate"
+            "{target}: the machine rejected your client certificate"
         ))
-        .next("is this the right --context for this machine? machinectl context list"),
+        .next("check that --context is the right one for this machine: machinectl context list"),
         A::ProtocolVersion => Failure::unreachable(format!(
-            "{target}: what listens there does not speak TLS 1.3"
+            "{target}: the server on that port does not support TLS 1.3"
         )),
         A::NoApplicationProtocol => {
-            Failure::unreachable(format!("{target}: what listens there is no machine API"))
+            Failure::unreachable(format!("{target}: the server on that port is not a machine API"))
         }
         other => {
-            let name = other.as_str().unwrap_or("an unknown alert");
-            Failure::unreachable(format!("{target}: it ended the connection: {name}"))
+            let name = other.as_str().unwrap_or("an unknown TLS alert");
+            Failure::unreachable(format!("{target}: the machine closed the TLS connection: {name}"))
         }
     }
 }
 
-/// A connection that broke, with the reason that the stream noted.
+/// Explains a lost connection, using the TLS error that the stream recorded, if any.
 fn broken(target: &Target, doing: &str, notes: &Notes) -> Failure {
     if let Some(tls) = notes.tls() {
         return tls_error(target, tls);
     }
     if !notes.heard() {
-        // TLS 1.3: the client has finished before the machine has looked at its certificate.
+        // In TLS 1.3 the client completes its handshake before the server checks the client
+        // certificate, so a rejection looks like an early close.
         return Failure::not_permitted(format!(
-            "{target}: it closed the connection before answering; most often it did not accept \
-             your client certificate"
+            "{target}: the machine closed the connection before responding, which usually means that it rejected your client certificate"
         ))
-        .next("is this the right --context for this machine? machinectl context list");
+        .next("check that --context is the right one for this machine: machinectl context list");
     }
     Failure::unreachable(format!("{target}: {doing}: the connection was lost"))
-        .next("the machine or its agent may be restarting; ask again: machinectl status")
+        .next("the machine or its agent may be restarting; check again with: machinectl status")
 }
 
-/// HTTP/2 could not be set up on the connection.
+/// Explains a failure to set up HTTP/2 on a TLS connection.
 pub fn transport(target: &Target, _error: &tonic::transport::Error, notes: &Notes) -> Failure {
-    broken(target, "set up the connection", notes)
+    broken(target, "HTTP/2 setup", notes)
 }
 
-/// A call's answer that is no success.
+/// Explains the error status of a gRPC call.
 pub fn status(target: &Target, verb: &str, status: &tonic::Status, notes: &Notes) -> Failure {
-    // A source means that no machine said this: the transport below made it.
+    // A status with a source error was produced by the local transport, not by the machine.
     if status.source().is_some() {
         return broken(target, verb, notes);
     }
@@ -238,13 +243,16 @@ pub fn status(target: &Target, verb: &str, status: &tonic::Status, notes: &Notes
     let said = status.message();
     if let Some(problems) = problems(status) {
         let failure = Failure::refused(format!("{label}: {problems}"));
-        // A document is read here before it is sent; what contradicts the machine's state has another code.
+        // The config was validated locally before it was sent, so `InvalidArgument` indicates a
+        // version mismatch. Conflicts with the machine's state use a different code.
         return match status.code() {
             Code::InvalidArgument => {
                 let version = command!("machinectl version -n {}", label);
                 failure.next(format!(
-                    "this machinectl takes the document, so {label} runs another version of machined, which does not know \
-                     all of it: leave that out there, or give the machine an image of {} or later ({version})",
+                    "this machinectl accepts the config, so {label} runs a different version of \
+                     machined that does not support all of it: remove the unsupported settings \
+                     for that machine, or upgrade it to an image with machined {} or later \
+                     ({version})",
                     env!("CARGO_PKG_VERSION")
                 ))
             }
@@ -256,15 +264,14 @@ pub fn status(target: &Target, verb: &str, status: &tonic::Status, notes: &Notes
         Code::PermissionDenied | Code::Unauthenticated => {
             Failure::not_permitted(format!("{label}: {verb} is not permitted: {said}"))
         }
-        Code::Unimplemented => Failure { unimplemented: true, ..Failure::failed(format!("{label}: it does not serve {verb}")).next(
-            "this machine is in maintenance (it has no config yet: apply-config), or it runs an \
-             older agent",
+        Code::Unimplemented => Failure { unimplemented: true, ..Failure::failed(format!("{label}: the machine does not support {verb}")).next(
+            "either the machine is in maintenance mode with no config yet (send one with apply-config), or it runs an older agent",
         ) },
         Code::Unavailable | Code::DeadlineExceeded => {
             Failure::unreachable(format!("{label}: {verb}: {said}"))
         }
         Code::ResourceExhausted => Failure::failed(format!("{label}: {verb}: {said}"))
-            .next("wait and try again; machinectl health tells whether something is full"),
+            .next("wait and try again; machinectl health shows whether a disk or other resource is full"),
         _ if said.is_empty() => {
             Failure::failed(format!("{label}: {verb}: {}", status.code().description()))
         }
@@ -272,15 +279,16 @@ pub fn status(target: &Target, verb: &str, status: &tonic::Status, notes: &Notes
     }
 }
 
-/// Every problem of a refused document, one a line; none where the answer carries none.
+/// Formats the problems of a rejected config, one per line. Returns `None` if the status lists no
+/// problems.
 fn problems(status: &tonic::Status) -> Option<String> {
     let all = machined_proto::v1::Problems::decode(status.details())
         .ok()?
         .problems;
     let mut text = match all.len() {
         0 => return None,
-        1 => "the document is refused".to_owned(),
-        count => format!("the document is refused: {count} problems"),
+        1 => "the machine rejected the config".to_owned(),
+        count => format!("the machine rejected the config: {count} problems"),
     };
     for problem in all {
         text.push_str("\n  ");

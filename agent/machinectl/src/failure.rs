@@ -1,38 +1,41 @@
-//! What goes wrong, as a person reads it, and the exit code that a script reads.
+//! The CLI's error type, which has a message and a suggested next step for the user, and an exit
+//! code for scripts.
 
 use std::fmt;
 use std::process::ExitCode;
 
-/// The stable exit codes. 0 is success and 2 also what the argument parser uses.
+/// The category of a failure, whose value is the stable exit code. Code 0 is success, and the
+/// argument parser also uses code 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// It was tried and did not succeed.
+    /// The operation was attempted and failed.
     Failed = 1,
-    /// The command line or the contexts file makes no sense.
+    /// The command line or the contexts file is invalid.
     Usage = 2,
-    /// A document has problems.
+    /// A config or request was rejected as invalid.
     Refused = 3,
-    /// A machine could not be reached, or not in time.
+    /// A machine was unreachable or timed out.
     Unreachable = 4,
-    /// The machine does not permit it, or one side does not trust the other.
+    /// The machine denied the request, or one side could not authenticate the other.
     NotPermitted = 5,
 }
 
-/// One failure: what happened and, where known, what to do next.
+/// A command's error, with a suggested next step if one is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Decides the exit code.
+    /// The failure's category, which determines the exit code.
     pub kind: Kind,
-    /// What happened, naming the operation and the object.
+    /// The error message, which names the operation and the object.
     pub message: String,
-    /// What a person can do about it.
+    /// A suggested next step for the user.
     pub next: Option<String>,
-    /// The machine answered, but does not offer the call: it has no config yet, or runs an older agent.
+    /// Whether the machine responded but does not implement the call, because it has no config yet
+    /// or runs an older agent.
     pub unimplemented: bool,
 }
 
 impl Failure {
-    /// A failure without a next step.
+    /// Creates a failure without a suggested next step.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -42,39 +45,39 @@ impl Failure {
         }
     }
 
-    /// It was tried and did not succeed.
+    /// Creates a failure for an operation that was attempted and failed (exit code 1).
     pub fn failed(message: impl Into<String>) -> Self {
         Self::new(Kind::Failed, message)
     }
 
-    /// The command line or the contexts file makes no sense.
+    /// Creates a failure for an invalid command line or contexts file (exit code 2).
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Kind::Usage, message)
     }
 
-    /// A document has problems.
+    /// Creates a failure for a config or request that was rejected as invalid (exit code 3).
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(Kind::Refused, message)
     }
 
-    /// A machine could not be reached, or not in time.
+    /// Creates a failure for a machine that was unreachable or timed out (exit code 4).
     pub fn unreachable(message: impl Into<String>) -> Self {
         Self::new(Kind::Unreachable, message)
     }
 
-    /// Somebody is not permitted or not trusted.
+    /// Creates a failure for an authentication or authorization error (exit code 5).
     pub fn not_permitted(message: impl Into<String>) -> Self {
         Self::new(Kind::NotPermitted, message)
     }
 
-    /// The same failure with a next step.
+    /// Adds a suggested next step, which is printed below the message.
     #[must_use]
     pub fn next(mut self, step: impl Into<String>) -> Self {
         self.next = Some(step.into());
         self
     }
 
-    /// The exit code of this failure.
+    /// Returns the process exit code for this failure.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.kind as u8)
     }
@@ -92,7 +95,8 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// The failure of several nodes at once: their common kind, or `Failed` for a mixture.
+/// Summarizes the failures of several machines as one failure, with their common kind or `Failed`
+/// if the kinds differ. Returns `None` if there are no failures.
 pub fn of_many(failures: &[Kind], asked: usize) -> Option<Failure> {
     let first = *failures.first()?;
     let kind = if failures.iter().all(|kind| *kind == first) {

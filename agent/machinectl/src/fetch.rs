@@ -1,4 +1,4 @@
-//! Files that come by a URL, and digests that say which ones they are.
+//! Downloads files with curl, and parses and computes their SHA-256 digests.
 
 use std::fs::File;
 use std::io::{IsTerminal, Read};
@@ -11,27 +11,27 @@ use sha2::{Digest, Sha256};
 use crate::failure::Failure;
 use crate::files;
 
-/// What a digest may begin with.
+/// The optional prefix of a digest given on the command line.
 const KIND: &str = "sha256:";
 
-/// A digest in its plain form.
+/// Validates a SHA-256 digest and returns it as lowercase hex without the `sha256:` prefix.
 pub fn checked(text: &str) -> Result<String, Failure> {
     let digits = text.strip_prefix(KIND).unwrap_or(text).to_ascii_lowercase();
     if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         Ok(digits)
     } else {
-        Err(Failure::usage(format!("`{text}` is not a digest"))
-            .next("write sha256: and 64 hexadecimal digits, as sha256sum prints them"))
+        Err(Failure::usage(format!("`{text}` is not a valid SHA-256 digest"))
+            .next("write sha256: followed by the 64 hexadecimal digits that sha256sum prints"))
     }
 }
 
-/// Fetches what is at a URL into a folder.
+/// Downloads a URL into `folder` and returns the path of the file.
 pub fn fetched(url: &str, folder: &Path) -> Result<PathBuf, Failure> {
-    crate::tell!("fetching {url}");
+    crate::tell!("downloading {url}");
     let file = folder.join("file");
     let mut curl = Command::new("curl");
     curl.args(["--fail", "--location", "--connect-timeout", "30"]);
-    // Whoever watches sees how far it is, and what goes wrong.
+    // On a terminal, show curl's progress bar and errors directly.
     if std::io::stderr().is_terminal() {
         curl.arg("--progress-bar").stderr(Stdio::inherit())
     } else {
@@ -42,14 +42,15 @@ pub fn fetched(url: &str, folder: &Path) -> Result<PathBuf, Failure> {
     Ok(file)
 }
 
-/// Runs a program; its last complaint is the failure.
+/// Runs an external command. If it fails, the last line of its standard error becomes the failure
+/// message.
 pub fn ran(command: &mut Command, name: &str) -> Result<(), Failure> {
     let output = command.output().map_err(|error| {
-        Failure::failed(format!("run {name}: {}", files::plain(&error)))
+        Failure::failed(format!("cannot run {name}: {}", files::plain(&error)))
             .next(format!("install {name}"))
     })?;
     let complaint = String::from_utf8_lossy(&output.stderr);
-    // Most programs say who they are themselves.
+    // Most programs prefix errors with their own name, so avoid repeating it.
     let last = complaint.lines().last().unwrap_or_default();
     let why = match last.strip_prefix(&format!("{name}: ")).unwrap_or(last) {
         "" => output.status.to_string(),
@@ -62,10 +63,10 @@ pub fn ran(command: &mut Command, name: &str) -> Result<(), Failure> {
     }
 }
 
-/// A file's SHA-256, hexadecimal.
+/// Returns the SHA-256 digest of a file in hex.
 pub fn digest_of(path: &Path) -> Result<String, Failure> {
     let read =
-        |error| Failure::failed(format!("read {}: {}", path.display(), files::plain(&error)));
+        |error| Failure::failed(format!("cannot read {}: {}", path.display(), files::plain(&error)));
     let mut file = File::open(path).map_err(read)?;
     let (mut hash, mut piece) = (Sha256::new(), vec![0; 1 << 20]);
     loop {

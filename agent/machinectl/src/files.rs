@@ -1,4 +1,5 @@
-//! Files on the workstation: read with a plain-words failure, written whole or not at all.
+//! Local file and terminal I/O: reads with readable errors, atomic writes, file locks, and output
+//! with control characters removed.
 
 use std::fs::{File, TryLockError};
 use std::io::{Read, Write};
@@ -11,18 +12,18 @@ use atomic_write_file::unix::OpenOptionsExt as _;
 
 use crate::failure::Failure;
 
-/// Who may read a file.
+/// The permissions for a new file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Its owner only: it holds a secret.
+    /// Accessible only to the owner, for files that contain secrets.
     Owner,
-    /// Everyone.
+    /// Readable by all users.
     Everyone,
 }
 
-/// Reads a whole file; `-` is standard input.
+/// Reads a file, or standard input for `-`, up to one byte more than the config size limit.
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    // One byte more than a machine takes is enough to say that it is too much.
+    // One byte over the machine's limit is enough to report that the file is too large.
     let most = u64::try_from(machined_proto::DOCUMENT_LIMIT).unwrap_or(u64::MAX) + 1;
     up_to(most, path)
 }
@@ -35,34 +36,34 @@ fn up_to(most: u64, path: &Path) -> Result<Vec<u8>, Failure> {
         File::open(path).and_then(|file| file.take(most).read_to_end(&mut bytes))
     };
     outcome
-        .map_err(|error| Failure::usage(format!("read {}: {}", path.display(), plain(&error))))?;
+        .map_err(|error| Failure::usage(format!("cannot read {}: {}", path.display(), plain(&error))))?;
     Ok(machine_config::decoded(bytes))
 }
 
-/// More than any file that is written back whole.
+/// The size limit for text files, which is larger than any file that the CLI reads and rewrites.
 const LARGEST: u64 = 16 * 1024 * 1024;
 
-/// Reads a whole file as text. One that is larger than 16 MiB is refused: what was cut off would be lost when it
-/// is written back.
+/// Reads a whole file as UTF-8 text. A file over 16 MiB is rejected rather than truncated, because
+/// writing it back would lose data.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let bytes = up_to(LARGEST + 1, path)?;
     if bytes.len() as u64 > LARGEST {
-        let why = format!("read {}: it is larger than 16 MiB", path.display());
+        let why = format!("cannot read {}: the file is larger than 16 MiB", path.display());
         return Err(Failure::usage(why));
     }
     String::from_utf8(bytes)
-        .map_err(|_| Failure::usage(format!("read {}: it is not UTF-8 text", path.display())))
+        .map_err(|_| Failure::usage(format!("cannot read {}: the file is not valid UTF-8", path.display())))
 }
 
-/// Where a file is that is to be replaced: links lead to it, and stay. A device or a pipe is not replaced by a
-/// file.
+/// Returns the path to write to, following symlinks so that they are preserved. Fails if the path
+/// is a directory, device, pipe or dangling symlink.
 fn place(path: &Path) -> Result<PathBuf, Failure> {
     let Ok(seen) = path.symlink_metadata() else {
         return Ok(path.to_owned());
     };
     let told = |why: &str| {
-        let message = format!("write {}: {why}", path.display());
-        Err(Failure::usage(message).next("choose another name"))
+        let message = format!("cannot write {}: {why}", path.display());
+        Err(Failure::usage(message).next("choose another file name"))
     };
     let place = if seen.is_symlink() {
         std::fs::canonicalize(path)
@@ -71,13 +72,14 @@ fn place(path: &Path) -> Result<PathBuf, Failure> {
     };
     match place {
         Ok(place) if place.is_file() => Ok(place),
-        Ok(place) if place.is_dir() => told("it is a folder"),
-        Ok(_) => told("it is no regular file"),
-        Err(_) => told("it is a link that leads to no file"),
+        Ok(place) if place.is_dir() => told("the path is a directory"),
+        Ok(_) => told("the path is not a regular file"),
+        Err(_) => told("the path is a dangling symlink"),
     }
 }
 
-/// Writes a file: temporary name, fsync, rename, fsync of the folder.
+/// Writes a file atomically and durably: temporary file, fsync, rename, then fsync of the
+/// directory.
 pub fn write(path: &Path, content: &[u8], access: Access) -> Result<(), Failure> {
     let mode = match access {
         Access::Owner => 0o600,
@@ -90,7 +92,7 @@ pub fn write(path: &Path, content: &[u8], access: Access) -> Result<(), Failure>
     {
         folder(parent, access)?;
     }
-    // Not preserving an old mode: a file that was open to all would stay so.
+    // Do not preserve the old mode, because a world-readable file would stay world-readable.
     let mut file = OpenOptions::new()
         .preserve_mode(false)
         .mode(mode)
@@ -100,21 +102,23 @@ pub fn write(path: &Path, content: &[u8], access: Access) -> Result<(), Failure>
     file.commit().map_err(told)
 }
 
-/// Writes a file that must not be there yet, unless `force` says so.
+/// Writes a file atomically. Fails if the file already exists, unless `force` is set.
 pub fn write_new(path: &Path, content: &[u8], access: Access, force: bool) -> Result<(), Failure> {
     absent(path, force)?;
     write(path, content, access)
 }
 
-/// A file that is being written. Without [`NewFile::keep`] there is none, also where this process is killed: until
-/// then it has no name, where the file system knows such files.
+/// A file that is written incrementally and appears at its path only after [`AtomicFile::commit`].
+/// Until then it is unnamed if the file system supports that, so nothing is left behind if the
+/// process is killed.
 pub struct NewFile {
     path: PathBuf,
     file: atomic_write_file::AtomicWriteFile,
 }
 
 impl NewFile {
-    /// Its owner's only; must not be there yet, unless `force` says so.
+    /// Starts a new file that only its owner can read. Fails if the path already exists, unless
+    /// `force` is set.
     pub fn open(path: &Path, force: bool) -> Result<Self, Failure> {
         absent(path, force)?;
         let mut options = OpenOptions::new();
@@ -127,20 +131,21 @@ impl NewFile {
         }
     }
 
-    /// Adds to it.
+    /// Appends bytes to the file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let written = self.file.write_all(bytes);
         written.map_err(|error| unwritten(&self.path, &error))
     }
 
-    /// Makes it a file: fsync, rename, fsync of the folder.
+    /// Makes the file visible at its path: fsync, rename, then fsync of the directory.
     pub fn keep(self) -> Result<(), Failure> {
         let kept = self.file.commit();
         kept.map_err(|error| unwritten(&self.path, &error))
     }
 }
 
-/// Keeps a file that is to be replaced by another content under a name beside it, and says so.
+/// Saves an existing file as `<path>.oldN` if it is about to be replaced with different content,
+/// and prints the backup's name.
 pub fn set_aside(path: &Path, new: &[u8]) -> Result<(), Failure> {
     let Ok(place) = place(path) else {
         return Ok(());
@@ -152,46 +157,47 @@ pub fn set_aside(path: &Path, new: &[u8]) -> Result<(), Failure> {
     for number in 1..1000 {
         let mut name = place.clone().into_os_string();
         name.push(format!(".old{number}"));
-        // A second name of the same file: it is never not there, and keeps who may read it.
+        // A hard link keeps the original in place at all times and preserves its permissions.
         match std::fs::hard_link(&place, &name) {
             Ok(()) => {
-                crate::tell!("kept what was there as {}", Path::new(&name).display());
+                crate::tell!("saved the previous file as {}", Path::new(&name).display());
                 return Ok(());
             }
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-            // A file system without such names.
+            // The file system may not support hard links, so copy the file instead.
             Err(_) => {
                 write(Path::new(&name), &old, Access::Owner)?;
-                crate::tell!("kept what was there as {}", Path::new(&name).display());
+                crate::tell!("saved the previous file as {}", Path::new(&name).display());
                 return Ok(());
             }
         }
     }
     Err(
-        Failure::usage(format!("{} was replaced 999 times", path.display()))
-            .next("remove its old copies"),
+        Failure::usage(format!("cannot back up {}: it already has 999 backups", path.display()))
+            .next("delete the file's .oldN backups"),
     )
 }
 
 fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::failed(format!("write {}: {}", path.display(), plain(error)))
+    Failure::failed(format!("cannot write {}: {}", path.display(), plain(error)))
 }
 
 fn absent(path: &Path, force: bool) -> Result<(), Failure> {
     if !force && path.symlink_metadata().is_ok() {
-        Err(Failure::usage(format!("{} exists already", path.display()))
-            .next("choose another name, or say --force to replace it"))
+        Err(Failure::usage(format!("{} already exists", path.display()))
+            .next("choose another name, or pass --force to replace the file"))
     } else {
         Ok(())
     }
 }
 
-/// The longest that somebody else's change of a small file takes.
+/// How long to wait for a file lock. Another process's update of a small file never takes longer.
 const LOCKED: Duration = Duration::from_secs(10);
 
-/// Takes a lock that ends with the file returned, or with this process.
+/// Takes an exclusive file lock, which is released when the returned file is dropped or the process
+/// exits.
 pub fn lock(path: &Path) -> Result<File, Failure> {
-    let told = |why: String| Failure::failed(format!("lock {}: {why}", path.display()));
+    let told = |why: String| Failure::failed(format!("cannot lock {}: {why}", path.display()));
     if let Some(above) = path.parent() {
         folder(above, Access::Owner)?;
     }
@@ -199,7 +205,7 @@ pub fn lock(path: &Path) -> Result<File, Failure> {
     options.create(true).truncate(false).write(true).mode(0o600);
     let file = options.open(path).map_err(|error| told(plain(&error)))?;
     let began = Instant::now();
-    // The kernel's own wait for a lock has no deadline.
+    // Poll, because the kernel's blocking lock has no timeout.
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
@@ -208,14 +214,14 @@ pub fn lock(path: &Path) -> Result<File, Failure> {
             }
             Err(TryLockError::WouldBlock) => {
                 let seconds = LOCKED.as_secs();
-                return Err(told(format!("another machinectl holds it for {seconds} s")));
+                return Err(told(format!("another machinectl process has held the lock for {seconds} s")));
             }
             Err(TryLockError::Error(error)) => return Err(told(plain(&error))),
         }
     }
 }
 
-/// Makes a folder and its parents. New ones are the owner's only where `access` says so.
+/// Creates a directory and its missing parents, with the permissions given by `access`.
 pub fn folder(path: &Path, access: Access) -> Result<(), Failure> {
     use std::os::unix::fs::DirBuilderExt;
     let mode = match access {
@@ -227,11 +233,11 @@ pub fn folder(path: &Path, access: Access) -> Result<(), Failure> {
         .mode(mode)
         .create(path)
         .map_err(|error| {
-            Failure::failed(format!("make folder {}: {}", path.display(), plain(&error)))
+            Failure::failed(format!("cannot create directory {}: {}", path.display(), plain(&error)))
         })
 }
 
-/// Writes to standard output; a reader that went away (`| head`) is no failure.
+/// Writes text to standard output. A broken pipe, as with `| head`, is not an error.
 pub fn print(text: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out
@@ -239,13 +245,14 @@ pub fn print(text: &str) -> Result<(), Failure> {
         .and_then(|()| out.flush())
     {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(Failure::failed(
-            format!("write to standard output: {}", plain(&error)),
+            format!("cannot write to standard output: {}", plain(&error)),
         )),
         _ => Ok(()),
     }
 }
 
-/// Tells people something, on standard error. Nobody reading, or no room there, ends no work.
+/// Prints a message for the user to standard error. Write errors are ignored, so that a closed pipe
+/// or full disk does not abort the command.
 pub fn tell(text: std::fmt::Arguments<'_>) {
     let _ = writeln!(
         std::io::stderr(),
@@ -254,7 +261,8 @@ pub fn tell(text: std::fmt::Arguments<'_>) {
     );
 }
 
-/// Replaces control characters other than tabs and line ends. Text from machines, clusters and files must not drive the terminal.
+/// Replaces control characters other than tabs and line endings, so that text from machines,
+/// clusters and files cannot send escape sequences to the terminal.
 fn printable(text: &str) -> String {
     let harmless = |(at, c): (usize, char)| {
         let layout = matches!(c, '\t' | '\n') || text[at..].starts_with("\r\n");
@@ -267,19 +275,20 @@ fn printable(text: &str) -> String {
     text.char_indices().map(harmless).collect()
 }
 
-/// [`files::tell`](crate::files::tell) with a format.
+/// Formats a message like `format!` and prints it with
+/// [`files::print_to_stderr`](crate::files::print_to_stderr).
 #[macro_export]
 macro_rules! tell {
     ($($text:tt)*) => { $crate::files::tell(format_args!($($text)*)) };
 }
 
-/// An I/O error without its number.
+/// Formats an I/O error as a short lowercase message without the OS error number.
 pub fn plain(error: &std::io::Error) -> String {
     use std::io::ErrorKind as E;
     match error.kind() {
-        E::NotFound => "no such file or folder".into(),
+        E::NotFound => "no such file or directory".into(),
         E::PermissionDenied => "permission denied".into(),
-        E::IsADirectory => "it is a folder".into(),
+        E::IsADirectory => "the path is a directory".into(),
         E::StorageFull => "the disk is full".into(),
         _ => {
             let text = error.to_string();

@@ -1,4 +1,5 @@
-//! The same thing on several machines at once, each with its own result.
+//! Runs an operation on several machines, concurrently or one at a time, and collects a result for
+//! each machine.
 
 use futures_util::StreamExt;
 use serde_json::{Value, json};
@@ -6,19 +7,19 @@ use serde_json::{Value, json};
 use crate::failure::{Failure, of_many};
 use crate::target::Target;
 
-/// How many machines are talked to at once.
+/// How many machines are contacted concurrently.
 pub const AT_ONCE: usize = 16;
 
-/// One machine's result.
+/// The result of an operation on one machine.
 #[derive(Debug)]
 pub struct Outcome<T> {
-    /// The machine.
+    /// The machine that the operation ran on.
     pub target: Target,
-    /// What came of it.
+    /// The operation's value, or its failure.
     pub result: Result<T, Failure>,
 }
 
-/// Asks every machine, several at once; results keep the order of the machines.
+/// Runs `work` on all targets concurrently, and returns the outcomes in the order of `targets`.
 pub async fn ask<T, F>(targets: Vec<Target>, work: impl Fn(Target) -> F) -> Vec<Outcome<T>>
 where
     F: Future<Output = Result<T, Failure>>,
@@ -38,16 +39,16 @@ where
         .await
 }
 
-/// What came of machines that are taken one after the other.
+/// The results of running an operation on machines one at a time, stopping at the first failure.
 #[derive(Debug)]
 pub struct OneByOne<T> {
-    /// Of those that were begun. Only the last of them may have failed.
+    /// The outcomes of the machines that were started. Only the last one can be a failure.
     pub outcomes: Vec<Outcome<T>>,
-    /// Those that were not.
+    /// The machines that were not started because an earlier machine failed.
     pub left: Vec<Target>,
 }
 
-/// Takes one machine after the other, and ends with the first that fails.
+/// Runs `work` on one target at a time, and stops at the first failure.
 pub async fn one_by_one<T, F>(targets: Vec<Target>, work: impl Fn(Target) -> F) -> OneByOne<T>
 where
     F: Future<Output = Result<T, Failure>>,
@@ -69,7 +70,8 @@ where
 }
 
 impl<T> OneByOne<T> {
-    /// The failure that ended it, with who was not begun and how to go on.
+    /// Returns the failure that stopped the run, if any, extended with the machines that were not
+    /// started and the hint for resuming.
     pub fn conclude(mut self, go_on: Option<String>) -> Result<(), Failure> {
         let Some(Err(failure)) = self.outcomes.pop().map(|last| last.result) else {
             return Ok(());
@@ -80,7 +82,7 @@ impl<T> OneByOne<T> {
             if let Some(next) = &failure.next {
                 message.push_str(&format!("\n  next: {next}"));
             }
-            message.push_str(&format!("\nnot begun: {}", left.join(", ")));
+            message.push_str(&format!("\nmachines not started: {}", left.join(", ")));
         }
         let next = match (left.is_empty(), failure.next) {
             (true, Some(next)) => Some(next),
@@ -95,8 +97,8 @@ impl<T> OneByOne<T> {
     }
 }
 
-/// Tells every failure on standard error and gives the one that decides the exit code.
-/// A single machine's failure is handed on as it is.
+/// Prints each machine's failure to standard error and returns a summary failure, which sets the
+/// exit code. With a single machine, returns its failure unchanged.
 pub fn conclude<T>(mut outcomes: Vec<Outcome<T>>) -> Result<(), Failure> {
     let asked = outcomes.len();
     if asked == 1 {
@@ -112,7 +114,8 @@ pub fn conclude<T>(mut outcomes: Vec<Outcome<T>>) -> Result<(), Failure> {
     of_many(&kinds, asked).map_or(Ok(()), Err)
 }
 
-/// Results for programs: a list with one entry a machine.
+/// Converts the outcomes to a JSON list with one entry per machine, using `to_json` for successful
+/// results.
 pub fn as_value<T>(outcomes: &[Outcome<T>], shape: impl Fn(&T) -> Value) -> Value {
     let entries = outcomes.iter().map(|outcome| {
         let node = outcome.target.label();
@@ -131,7 +134,7 @@ pub fn as_value<T>(outcomes: &[Outcome<T>], shape: impl Fn(&T) -> Value) -> Valu
     entries.collect()
 }
 
-/// The results that came, with their machines' names.
+/// Iterates over the successful results, each with its machine's name.
 pub fn good<T>(outcomes: &[Outcome<T>]) -> impl Iterator<Item = (&str, &T)> {
     outcomes.iter().filter_map(|outcome| {
         outcome

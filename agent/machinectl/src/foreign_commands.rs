@@ -1,4 +1,5 @@
-//! What people type who come from `talosctl`, `kubeadm` and a shell, and what does it here.
+//! Suggests the machinectl equivalent when a user types a command or flag from `talosctl`,
+//! `kubeadm` or a shell.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
@@ -7,45 +8,45 @@ use machine_config::Endpoint;
 use crate::failure::Failure;
 use crate::output::word;
 
-const SHELL: &str = "a machine has no shell and no SSH: machinectl status, logs and services tell of it, and \
-                     kubectl debug node/NAME brings your own tools";
+const SHELL: &str = "machines have no shell or SSH: inspect them with machinectl status, logs and services, or run your own tools with kubectl debug node/NAME";
 
 #[rustfmt::skip]
 const COMMANDS: &[(&[&str], &str)] = &[
     (&["apply", "create"], "machinectl apply-config -n NODE -f FILE"),
     (&["cat", "containers", "copy", "cp", "exec", "inspect", "list", "ls", "memory", "mounts", "netstat", "pcap", "processes", "ps", "read", "shell", "ssh", "stats", "usage"], SHELL),
-    (&["certs", "renew"], "certificates are renewed by themselves; machinectl rotate replaces keys"),
+    (&["certs", "renew"], "certificates are renewed automatically; use machinectl rotate to replace keys"),
     (&["convert", "migrate"], "machinectl import"),
-    (&["delete", "drain", "cordon", "uncordon"], "nodes are kubectl's; machinectl reboot and shutdown drain by themselves"),
-    (&["disks", "disk"], "machinectl install -n NODE lists them on a machine that has started from a medium"),
-    (&["edit", "patch"], "machinectl gen config --patch FILE, or edit the machine's file; then machinectl apply-config"),
-    (&["get", "describe", "show", "info", "conformance"], "machinectl status, or machinectl health for all that is wrong"),
+    (&["delete", "drain", "cordon", "uncordon"], "manage nodes with kubectl; machinectl reboot and shutdown drain the node automatically"),
+    (&["disks", "disk"], "machinectl install -n NODE lists the disks of a machine that booted from an installer image"),
+    (&["edit", "patch"], "use machinectl gen config --patch FILE, or edit the machine's config file; then run machinectl apply-config"),
+    (&["get", "describe", "show", "info", "conformance"], "use machinectl status, or machinectl health to list all problems"),
     (&["image"], "machinectl images"),
-    (&["init", "up"], "machinectl gen config, apply-config for each machine, and bootstrap for the first"),
-    (&["join", "add"], "machinectl gen config for a further machine, and apply-config; or kubeadm join by machinectl token create"),
-    (&["node", "nodes", "machines"], "machinectl status shows the context's machines; their nodes are kubectl's"),
+    (&["init", "up"], "run machinectl gen config, then apply-config for each machine, then bootstrap on the first control plane"),
+    (&["join", "add"], "run machinectl gen config and apply-config for the new machine; or use kubeadm join with a token from machinectl token create"),
+    (&["node", "nodes", "machines"], "machinectl status lists the context's machines; use kubectl for their Kubernetes nodes"),
     (&["wipe", "erase"], "machinectl reset"),
     (&["abort"], "machinectl cancel"),
     (&["restart"], "machinectl services restart UNIT, or machinectl reboot"),
-    (&["undo"], "machinectl config rollback takes a config back, and machinectl rollback a version of the system"),
+    (&["undo"], "machinectl config rollback restores an earlier config, and machinectl rollback restores the previous OS version"),
     (&["service", "systemctl"], "machinectl services"),
     (&["journalctl", "log"], "machinectl logs UNIT"),
-    (&["time", "date"], "machinectl status tells of a clock that is wrong"),
+    (&["time", "date"], "machinectl status reports a machine whose clock is wrong"),
     (&["top", "watch"], "machinectl dashboard"),
     (&["update"], "machinectl upgrade RELEASE"),
     (&["upgrade-k8s"], "machinectl rollout start --kubernetes v1.37 upgrades to a minor version; patch versions come with OS releases"),
     (&["use-context", "use"], "machinectl context use NAME"),
 ];
 
-/// A command, a flag that `talosctl` has for it, and the equivalent here.
+/// Each entry is a command, a flag that `talosctl` has for that command, and the machinectl
+/// equivalent.
 #[rustfmt::skip]
 const FLAGS: &[(&str, &str, &str)] = &[
     ("upgrade", "--image", "a release is a signed file, not a container image: machinectl upgrade FILE"),
-    ("reset", "--graceful", "a reset drains the node and leaves etcd by default; --force skips both"),
+    ("reset", "--graceful", "a reset drains the node and removes it from etcd by default; --force skips both"),
     ("reset", "--user-disks-to-wipe", "--disk SERIAL wipes another disk; --dry-run lists the disks with their serial numbers"),
     ("reset", "--system-labels-to-wipe", "--wipe state, or --wipe state,etcd"),
     ("reset", "--wipe-mode", "--wipe state, --wipe state,etcd or --wipe everything"),
-    ("reset", "--reboot", "a machine always reboots after a reset: leave the flag out"),
+    ("reset", "--reboot", "a machine always reboots after a reset, so omit this flag"),
 ];
 
 fn talosctl_flag(error: &clap::Error, words: &[String]) -> Option<Failure> {
@@ -58,7 +59,8 @@ fn talosctl_flag(error: &clap::Error, words: &[String]) -> Option<Failure> {
     Some(Failure::usage(format!("{command} has no option {flag}")).next(*next))
 }
 
-/// What to say of a command that there is none of, where it is known from elsewhere.
+/// Returns a failure that names the machinectl equivalent, if an argument error was caused by
+/// another tool's command or flag.
 #[must_use]
 pub fn known(error: &clap::Error, mut words: impl Iterator<Item = String>) -> Option<Failure> {
     if error.kind() == ErrorKind::UnknownArgument {
@@ -71,17 +73,18 @@ pub fn known(error: &clap::Error, mut words: impl Iterator<Item = String>) -> Op
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
         return None;
     };
-    // Those of a command's own are others.
+    // The hints apply only to top-level commands, not to the subcommands of a valid command.
     if words.find(|word| !word.starts_with('-')).as_ref() != Some(typed) {
         return None;
     }
     let (_, next) = COMMANDS
         .iter()
         .find(|(names, _)| names.contains(&typed.as_str()))?;
-    Some(Failure::usage(format!("there is no command {typed}")).next(*next))
+    Some(Failure::usage(format!("unknown command {typed}")).next(*next))
 }
 
-/// `gen config NAME https://HOST:PORT`, as `talosctl` has it.
+/// Recognizes talosctl's syntax `gen config NAME https://HOST:PORT` and suggests the equivalent
+/// command.
 fn gen_config(words: &[String]) -> Option<Failure> {
     let [make, config, name, url, rest @ ..] = words else {
         return None;
@@ -99,7 +102,7 @@ fn gen_config(words: &[String]) -> Option<Failure> {
     );
     let rest = rest.iter().map(|text| format!(" {}", word(text)));
     Some(
-        Failure::usage("the cluster's name and endpoint have flags, and machines their names")
+        Failure::usage("gen config takes the cluster name and endpoint as flags, and needs the machines' names")
             .next(next + &rest.collect::<String>()),
     )
 }

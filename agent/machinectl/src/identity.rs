@@ -1,4 +1,5 @@
-//! Certificates that are made on the workstation: clients' and enrolment bundles.
+//! Issues certificates from the machine CA on the workstation: client certificates for contexts,
+//! and enrollment bundles for new machines.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,22 +17,24 @@ use crate::target::Node;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The name that machines have which wait for their config on a medium for many: nobody's host is called so.
+/// The certificate name shared by all machines that boot from one installer image and wait for a
+/// config. It ends in `.invalid`, so no real host has it.
 pub const ANY_MACHINE: &str = "any-machine.machined.invalid";
 
-/// Who a client certificate is for.
+/// The user, role and lifetime for a new client certificate.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Whose it is, for the audit log.
+    /// The user name, which appears in the audit log.
     pub user: String,
-    /// What it may do.
+    /// The role, which determines the API calls that the client may make.
     pub role: ClientRole,
-    /// How long it lives.
+    /// How long the certificate is valid.
     pub lifetime: Duration,
 }
 
 impl Client {
-    /// An administrator, for a year, named after who runs this.
+    /// Returns the default spec: an admin certificate that is valid for a year and named after
+    /// `$USER`.
     pub fn admin() -> Self {
         let user = std::env::var("USER").ok().filter(|user| !user.is_empty());
         Self {
@@ -42,23 +45,25 @@ impl Client {
     }
 }
 
-/// How whoever holds a context comes to a new certificate. Only admins are supposed to have the cluster's secrets.
+/// Returns the hint for renewing a context's client certificate. Non-admins are told to ask an
+/// admin, because only admins should have the cluster's secrets.
 pub fn renewal(context: &Context, facts: &CertificateFacts) -> String {
     let add = command!(
         "machinectl context add {} --secrets secrets.yaml",
         context.name
     );
     match ClientRole::of(&facts.organizations) {
-        Some(ClientRole::Admin) => format!("{add}, with the cluster's secrets, makes a new one"),
+        Some(ClientRole::Admin) => format!("issue a new client certificate from the cluster's secrets: {add}"),
         role => {
             let role = role.unwrap_or(ClientRole::Reader).word();
             let add = format!("{add} --role {role} --user {}", word(&facts.common_name));
-            format!("ask for a new one whoever keeps the cluster's secrets; they type: {add}")
+            format!("ask whoever has the cluster's secrets to issue a new client certificate with: {add}")
         }
     }
 }
 
-/// Whether a certificate's end is near, by how long it lives: a month of a year, three days of a month.
+/// Whether a certificate expires within the last tenth of its lifetime, capped at 30 days. `now` is
+/// in seconds since the epoch.
 pub fn ends_soon(facts: &CertificateFacts, now: i64) -> bool {
     let lives = facts.not_after.saturating_sub(facts.not_before);
     let month = 30 * 24 * 3600;
@@ -67,12 +72,12 @@ pub fn ends_soon(facts: &CertificateFacts, now: i64) -> bool {
 
 fn authority(secrets: &ClusterSecrets) -> Result<Authority, Failure> {
     secrets.authority(AuthorityKind::Machine).ok_or_else(|| {
-        Failure::refused("the secrets hold no key of the machine CA, as a worker's do")
-            .next("use the cluster's own secrets file")
+        Failure::refused("the secrets do not include the machine CA's private key; they may be a worker's secrets")
+            .next("use the cluster's full secrets file")
     })
 }
 
-/// A context with a new client certificate.
+/// Creates a context with a newly issued client certificate.
 pub fn new_context(
     name: &str,
     nodes: Vec<Node>,
@@ -90,7 +95,7 @@ pub fn new_context(
     };
     let issued = authority
         .issue(&request, SystemTime::now())
-        .map_err(|error| Failure::failed(format!("make a client certificate: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot issue a client certificate: {error}")))?;
     Ok(Context {
         name: name.to_owned(),
         nodes,
@@ -100,13 +105,14 @@ pub fn new_context(
     })
 }
 
-/// The same for all machines that start from one medium.
+/// Issues the enrollment bundle that is shared by all machines that boot from one installer image.
 pub fn medium_bundle(secrets: &ClusterSecrets, lifetime: Duration) -> Result<Secret, Failure> {
     enrolment_bundle(secrets, ANY_MACHINE, &[], lifetime)
 }
 
-/// What lets a machine prove itself at first boot: its leaf, the machine CA, the leaf's key. It is for one enrolment, soon;
-/// what leaks later is worth nothing.
+/// Issues the PEM bundle that a machine authenticates with on first boot: its certificate, the
+/// machine CA and its private key. The bundle is short-lived and meant for one enrollment, so a
+/// later leak is harmless.
 pub fn enrolment_bundle(
     secrets: &ClusterSecrets,
     name: &str,
@@ -125,7 +131,7 @@ pub fn enrolment_bundle(
     let issued = authority
         .issue(&request, SystemTime::now())
         .map_err(|error| {
-            Failure::failed(format!("make the enrolment bundle of {name}: {error}"))
+            Failure::failed(format!("cannot issue the enrollment bundle for {name}: {error}"))
         })?;
     let mut bundle = String::new();
     for part in [

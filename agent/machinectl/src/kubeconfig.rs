@@ -1,4 +1,5 @@
-//! Merging a kubeconfig into another, as `kubectl config` would.
+//! Merges a kubeconfig fetched from a machine into an existing kubeconfig, as `kubectl config`
+//! would.
 
 use machined_proto::v1::KubeconfigResponse;
 use serde_json::{Map, Value, json};
@@ -7,30 +8,31 @@ use crate::cluster;
 use crate::failure::Failure;
 use crate::target::Target;
 
-/// How to merge.
+/// Options for merging a fetched kubeconfig into an existing file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Merge<'a> {
-    /// Reach the API server here instead.
+    /// An API server URL to use instead of the one in the fetched kubeconfig.
     pub server: Option<&'a str>,
-    /// Replace another cluster's entries of the same name.
+    /// Whether to replace entries of the same name that belong to another cluster.
     pub force: bool,
-    /// Leave the current context as it is.
+    /// Whether to leave an existing `current-context` unchanged.
     pub keep_current: bool,
 }
 
-/// What came of it.
+/// The result of merging two kubeconfigs.
 #[derive(Debug)]
 pub struct Merged {
-    /// The whole file.
+    /// The complete merged kubeconfig as YAML.
     pub text: String,
     /// The name of the context that was added.
     pub context: String,
 }
 
-/// What a machine made, with an address that leads to the API server from this computer.
+/// Returns the kubeconfig that a machine issued. For a local test cluster, rewrites the server
+/// address so that this computer can reach the API server.
 pub fn fetched(target: &Target, made: KubeconfigResponse) -> Result<String, Failure> {
     let text = String::from_utf8(made.kubeconfig)
-        .map_err(|_| Failure::failed(format!("{target}: its kubeconfig is no text")))?;
+        .map_err(|_| Failure::failed(format!("{target}: the returned kubeconfig is not valid UTF-8")))?;
     let Some(server) = cluster::kubernetes_api(target) else {
         return Ok(text);
     };
@@ -43,10 +45,10 @@ pub fn fetched(target: &Target, made: KubeconfigResponse) -> Result<String, Fail
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 
-/// Adds what `fetched` holds to `existing`, which may be empty.
+/// Merges the `fetched` kubeconfig into `existing`, which may be empty.
 pub fn merge(existing: &str, fetched: &str, how: Merge<'_>) -> Result<Merged, Failure> {
     let mut file = parse(existing, "it")?;
-    let mut new = parse(fetched, "the machine's answer")?;
+    let mut new = parse(fetched, "the kubeconfig from the machine")?;
     let context = new
         .get("current-context")
         .and_then(Value::as_str)
@@ -78,7 +80,7 @@ pub fn merge(existing: &str, fetched: &str, how: Merge<'_>) -> Result<Merged, Fa
     file.entry("apiVersion").or_insert(json!("v1"));
     file.entry("kind").or_insert(json!("Config"));
     let text = serde_saphyr::to_string(&Value::Object(file))
-        .map_err(|error| Failure::failed(format!("write the kubeconfig: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot serialize the kubeconfig: {error}")))?;
     Ok(Merged { text, context })
 }
 
@@ -86,13 +88,13 @@ fn parse(text: &str, what: &str) -> Result<Map<String, Value>, Failure> {
     if text.trim().is_empty() {
         return Ok(Map::new());
     }
-    // No snippet: its lines may be those of a key.
+    // Leave source snippets out of errors, because they may contain a private key.
     let options = serde_saphyr::options! { with_snippet: false };
     match serde_saphyr::from_str_with_options(text, options) {
         Ok(Value::Object(map)) => Ok(map),
         Ok(Value::Null) => Ok(Map::new()),
-        Ok(_) => Err(Failure::usage(format!("{what} is no kubeconfig"))),
-        Err(error) => Err(Failure::usage(format!("{what} is no valid YAML: {error}"))),
+        Ok(_) => Err(Failure::usage(format!("{what} is not a valid kubeconfig"))),
+        Err(error) => Err(Failure::usage(format!("{what} is not valid YAML: {error}"))),
     }
 }
 
@@ -117,7 +119,7 @@ fn put(file: &mut Map<String, Value>, list: &str, item: Value) -> Result<(), Fai
     }
     let items = slot
         .as_array_mut()
-        .ok_or_else(|| Failure::usage(format!("it is no kubeconfig: {list} is no list")))?;
+        .ok_or_else(|| Failure::usage(format!("invalid kubeconfig: {list} is not a list")))?;
     match items.iter_mut().find(|other| other["name"] == item["name"]) {
         Some(other) => *other = item,
         None => items.push(item),
@@ -125,12 +127,12 @@ fn put(file: &mut Map<String, Value>, list: &str, item: Value) -> Result<(), Fai
     Ok(())
 }
 
-/// Other addresses are mostly tunnels, which the server's certificate does not
-/// name: the name it is checked against stays what it was.
+/// Points every cluster at `server`. The new address is usually a tunnel that the server's
+/// certificate does not list, so `tls-server-name` keeps the original host.
 fn redirect(file: &mut Map<String, Value>, server: &str) -> Result<(), Failure> {
     if !server.starts_with("https://") {
         return Err(Failure::usage(format!(
-            "--server {server}: it must begin with https://"
+            "--server {server} must start with https://"
         )));
     }
     let clusters = file.get_mut("clusters").and_then(Value::as_array_mut);
@@ -145,7 +147,7 @@ fn redirect(file: &mut Map<String, Value>, server: &str) -> Result<(), Failure> 
     Ok(())
 }
 
-/// The host of `https://host:port/…`.
+/// Returns the host part of `https://host:port/…`.
 fn host(url: &str) -> Option<&str> {
     let rest = url.strip_prefix("https://")?;
     let authority = rest.split('/').next()?;
@@ -187,8 +189,8 @@ fn refuse_other_cluster(
 }
 
 fn different(name: &str) -> Failure {
-    Failure::usage(format!("it has a {name} already, of another cluster"))
-        .next("say --force to replace it, or -o FILE to write another file")
+    Failure::usage(format!("the kubeconfig already has an entry named {name} that belongs to another cluster"))
+        .next("pass --force to replace the entry, or -o FILE to write a separate file")
 }
 
 #[cfg(test)]

@@ -1,18 +1,19 @@
-//! How commands in messages begin: as this program was called, and for the cluster that was asked about.
+//! Adapts the commands suggested in messages to this invocation, so that they can be pasted: they
+//! get the program's actual name and the `--context` in use.
 //!
-//! systemd has a `machinectl` too, so packages call it `machinedctl`.
+//! systemd also has a `machinectl`, so packages install this program as `machinedctl`.
 
 use std::path::Path;
 use std::sync::OnceLock;
 
 use crate::output::word;
 
-/// As documents and messages call it.
+/// The program name that documentation and messages are written with.
 pub const COMMON: &str = "machinectl";
 
 const OTHER: &str = "machinedctl";
 
-/// Commands that speak to a context's machines.
+/// The commands that contact a context's machines, and therefore need `--context`.
 const SPEAKING: &[&str] = &[
     "apply-config",
     "bootstrap",
@@ -41,10 +42,10 @@ const SPEAKING: &[&str] = &[
     "version",
 ];
 
-/// The context that this run was told to use.
+/// The context that was explicitly selected for this invocation.
 static CONTEXT: OnceLock<String> = OnceLock::new();
 
-/// As it was started.
+/// Returns the name that this program was started with: `machinectl` or `machinedctl`.
 pub fn own() -> &'static str {
     static NAME: OnceLock<&'static str> = OnceLock::new();
     NAME.get_or_init(|| {
@@ -56,17 +57,19 @@ pub fn own() -> &'static str {
     })
 }
 
-/// Commands in messages are for the same machines: they name the context that this run was told to use.
+/// Records the explicitly selected context, so that suggested commands include it and target the
+/// same cluster.
 pub fn remember(context: &str) {
     let _ = CONTEXT.set(context.to_owned());
 }
 
-/// Whether a command speaks to machines.
+/// Whether a command contacts the machines of a context.
 pub fn speaks(command: &str) -> bool {
     SPEAKING.contains(&command)
 }
 
-/// A message whose commands can be copied.
+/// Rewrites each `machinectl` command in a message with the actual program name and the selected
+/// context.
 pub fn told(text: String) -> String {
     match (own(), CONTEXT.get()) {
         (COMMON, None) => text,

@@ -1,4 +1,4 @@
-//! How results are printed: tables for people, JSON and YAML for programs.
+//! Prints command results as tables, JSON or YAML, and quotes values for suggested shell commands.
 
 use comfy_table::{ContentArrangement, Table, TableStyle};
 use serde_json::Value;
@@ -7,12 +7,12 @@ use crate::args::Format;
 use crate::failure::Failure;
 use crate::files;
 
-/// A table without frames, as wide as the terminal.
+/// Formats a borderless table that wraps to the terminal's width.
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     arranged(ContentArrangement::Dynamic, header, rows)
 }
 
-/// The same for a file: as wide as it is.
+/// Formats a borderless table without wrapping, for output to a file.
 pub fn wide_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     arranged(ContentArrangement::Disabled, header, rows)
 }
@@ -41,7 +41,8 @@ fn arranged(
     text
 }
 
-/// A command that a person can paste: `format!`, and each value is one word to a shell.
+/// Formats a command that the user can paste. Works like `format!`, but shell-quotes each
+/// positional argument.
 #[macro_export]
 macro_rules! command {
     ($text:literal $(, $value:expr)+ $(,)?) => {
@@ -49,10 +50,10 @@ macro_rules! command {
     };
 }
 
-/// A word as a shell takes it for one.
+/// Quotes text, if necessary, so that a shell treats it as a single word.
 pub fn word(text: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./:,=@%+".contains(c);
-    // zsh looks for a program behind the sign at the beginning.
+    // zsh expands a word that starts with `=` to the path of a program.
     if !text.is_empty() && !text.starts_with('=') && text.chars().all(plain) {
         text.to_owned()
     } else {
@@ -60,7 +61,8 @@ pub fn word(text: &str) -> String {
     }
 }
 
-/// What is wrong and what to do. Some agents write their advice behind the cause, too: it is told once.
+/// Returns the cause and the next step of a problem. Some agents also append the next step to the
+/// message; it is split off and returned only once.
 pub fn cause_and_next(message: &str, next: &str) -> (String, String) {
     let Some((cause, own)) = message.split_once("next: ") else {
         return (message.to_owned(), next.to_owned());
@@ -74,9 +76,10 @@ pub fn cause_and_next(message: &str, next: &str) -> (String, String) {
     (cause.to_owned(), next)
 }
 
-/// A value for programs. Tables are asked for elsewhere and come out as YAML here.
+/// Serializes a value as JSON or YAML. `Format::Table` produces YAML, because tables are built
+/// separately.
 pub fn encode(value: &Value, format: Format) -> Result<String, Failure> {
-    let told = |error: String| Failure::failed(format!("print the result: {error}"));
+    let told = |error: String| Failure::failed(format!("cannot serialize the result: {error}"));
     match format {
         Format::Json => {
             let mut text =
@@ -90,7 +93,7 @@ pub fn encode(value: &Value, format: Format) -> Result<String, Failure> {
     }
 }
 
-/// Prints a value for programs, or what `table` makes for people.
+/// Prints `value` as JSON or YAML, or prints the text returned by `table` for table output.
 pub fn show(format: Format, value: &Value, table: impl FnOnce() -> String) -> Result<(), Failure> {
     match format {
         Format::Table => files::print(&table()),
@@ -98,7 +101,7 @@ pub fn show(format: Format, value: &Value, table: impl FnOnce() -> String) -> Re
     }
 }
 
-/// `yes` or `no`.
+/// Formats a boolean as `yes` or `no` for a table cell.
 pub fn yes(value: bool) -> String {
     if value { "yes".into() } else { "no".into() }
 }

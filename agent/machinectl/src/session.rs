@@ -1,4 +1,5 @@
-//! What one run of a command works with: the context, the machines meant, the limits.
+//! The state shared by one invocation of a command: the selected context, the target machines and
+//! the timeouts.
 
 use std::time::Duration;
 
@@ -12,45 +13,48 @@ use crate::output;
 use crate::target::{self, Node, Target};
 use crate::tls::Names;
 
-/// Connecting includes TLS on a machine that may be emulated and busy.
+/// The default connect timeout. It includes the TLS handshake with a machine that may be emulated
+/// and busy.
 const CONNECT: Duration = Duration::from_secs(15);
 
-/// What a call may take unless `--request-timeout` says otherwise.
+/// The default timeout of an API call, which `--request-timeout` overrides.
 const CALL: Duration = Duration::from_secs(30);
 
-/// One run of a command.
+/// The context, target machines and timeouts of one command invocation.
 #[derive(Debug)]
 pub struct Session {
-    /// The identity used.
+    /// The selected context, which provides the machine addresses and client credentials.
     pub context: Context,
-    /// How long things may take.
+    /// The timeouts for connecting and for API calls.
     pub limits: Limits,
     nodes: Vec<String>,
 }
 
-/// The limits that the options set. Who gives a call more time than it has by itself gives it to connecting, too.
+/// Returns the timeouts set by the command line. A `--request-timeout` above the default also
+/// extends the connect timeout.
 pub fn limits(common: &Common) -> Limits {
     let call = common.request_timeout;
     let connect = if call > CALL { call } else { CONNECT.min(call) };
     Limits { connect, call }
 }
 
-/// The context asked for. An empty variable, as scripts leave it, asks for none.
+/// Returns the context name given by `--context` or the environment. An empty value, as scripts
+/// often leave, counts as unset.
 pub fn asked(common: &Common) -> Option<&str> {
     common.context.as_deref().filter(|name| !name.is_empty())
 }
 
-/// Reads the contexts file.
+/// Loads the contexts file from its default path.
 pub fn contexts() -> Result<Contexts, Failure> {
     Contexts::load(&context::default_path()?)
 }
 
-/// Reads the contexts file to change it.
+/// Locks and loads the contexts file from its default path, for an update.
 pub fn contexts_to_change() -> Result<Contexts, Failure> {
     Contexts::load_to_change(&context::default_path()?)
 }
 
-/// Whether a context knows a machine of this name.
+/// Whether any context has a machine with this name.
 pub fn is_node(name: &str) -> bool {
     let contexts = contexts();
     let all = contexts.iter().flat_map(|contexts| contexts.all());
@@ -59,7 +63,7 @@ pub fn is_node(name: &str) -> bool {
 }
 
 impl Session {
-    /// Opens the context that the options mean.
+    /// Opens a session for the context that the command line selects.
     pub fn open(common: &Common) -> Result<Self, Failure> {
         let context = contexts()?.choose(asked(common))?.clone();
         if let Some(name) = asked(common) {
@@ -72,7 +76,7 @@ impl Session {
         })
     }
 
-    /// For a context that is at hand already.
+    /// Creates a session for a context that is already loaded.
     pub fn of(context: Context, limits: Limits) -> Self {
         Self {
             context,
@@ -81,27 +85,30 @@ impl Session {
         }
     }
 
-    /// Every machine meant.
+    /// Returns the machines selected with `-n`, or all of the context's machines if there is no
+    /// `-n`.
     pub fn targets(&self) -> Result<Vec<Target>, Failure> {
         target::choose(&self.nodes, &self.context.nodes)
     }
 
-    /// Every machine of the context, whoever is meant.
+    /// Returns all of the context's machines, regardless of `-n`.
     pub fn everyone(&self) -> Vec<Target> {
         target::choose(&[], &self.context.nodes).unwrap_or_default()
     }
 
-    /// The machines meant, by name, for commands that disrupt.
+    /// Returns the machines selected with `-n` for a disruptive command, which must not default to
+    /// the whole cluster.
     pub fn named_targets(&self, verb: &str) -> Result<Vec<Target>, Failure> {
         target::choose_named(&self.nodes, &self.context.nodes, verb)
     }
 
-    /// The one machine meant.
+    /// Returns the single selected machine, or an error if the selection is not exactly one
+    /// machine.
     pub fn target(&self, verb: &str) -> Result<Target, Failure> {
         target::choose_one(&self.nodes, &self.context.nodes, verb)
     }
 
-    /// How a machine is named on the command line.
+    /// Returns the `-n` value that selects this machine, for use in suggested commands.
     pub fn said(&self, target: &Target) -> String {
         let known = |node: &Node| {
             let whole = format!("{}={}", node.name, node.address);
@@ -114,12 +121,13 @@ impl Session {
         }
     }
 
-    /// A connection to a machine, which has to have its own name.
+    /// Connects to a machine, whose certificate must be valid for the target's name.
     pub async fn connect(&self, target: &Target) -> Result<Link, Failure> {
         self.connected(target, Names::Own).await
     }
 
-    /// The same where it may also wait on a medium for many, and has no name yet.
+    /// Connects to a machine, also accepting the shared certificate of a machine that booted from
+    /// an installer image and has no name yet.
     pub async fn connect_to_waiting(&self, target: &Target) -> Result<Link, Failure> {
         self.connected(target, Names::OwnOrNone).await
     }
@@ -129,7 +137,8 @@ impl Session {
         connected.map_err(|failure| self.of_stranger(target, failure))
     }
 
-    /// A word that no node is called is taken for a host's name; where that leads nowhere it was rather a slip.
+    /// Improves a connection failure for a bare name that is not in the context. Such a name is
+    /// tried as a host name, but is more likely a mistyped node name.
     fn of_stranger(&self, target: &Target, failure: Failure) -> Failure {
         let nodes = &self.context.nodes;
         let known = nodes.iter().any(|node| node.name == target.label());
@@ -139,11 +148,11 @@ impl Session {
         let (word, context) = (target.label(), &self.context.name);
         let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
         let has = match names.as_slice() {
-            [] => "it knows none".to_owned(),
-            names => format!("it knows {}", names.join(", ")),
+            [] => "the context has no nodes".to_owned(),
+            names => format!("known nodes: {}", names.join(", ")),
         };
         let message = format!(
-            "context {context} knows no node {word} ({has}); as a host: {}",
+            "context {context} has no node named {word} ({has}); connecting to it as a host name also failed: {}",
             failure.message
         );
         let other = contexts().ok().and_then(|contexts| {
@@ -156,10 +165,10 @@ impl Session {
         });
         let next = match other {
             Some(other) => format!(
-                "context {other} knows one: --context {}",
+                "context {other} has a node with that name: --context {}",
                 output::word(&other)
             ),
-            None => command!("name one of them, or say where it is: -n {}=ADDRESS", word),
+            None => command!("use one of the context's nodes, or give the machine's address: -n {}=ADDRESS", word),
         };
         Failure {
             message,

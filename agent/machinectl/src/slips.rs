@@ -1,4 +1,5 @@
-//! Slips of who types: a machine without its `-n`, and signs that word processors put in place of a shell's.
+//! Suggests a corrected command line for common typing mistakes: a machine name without `-n`, a
+//! file without `-f`, swapped words, and typographic quotes or dashes pasted from a word processor.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
@@ -7,14 +8,16 @@ use crate::failure::Failure;
 use crate::name;
 use crate::output::word;
 
-/// Quotes that no shell knows, and dashes that begin no option.
+/// Typographic quotes, which shells do not treat as quotes. `TYPOGRAPHIC_DASHES` likewise do not
+/// start an option.
 const QUOTES: &[char] = &['„', '“', '”', '«', '»', '‚', '‘'];
 const DASHES: &[char] = &['–', '—', '−', '‑'];
 
-/// More slips than that in one line are no slips.
+/// The limit on correction attempts for one command line. More mistakes than this are not typos.
 const SLIPS: usize = 8;
 
-/// What was meant, where that is a command. `words` are all that were typed, the program's name first.
+/// Returns a failure that suggests the corrected command line, if one can be found. `words` is the
+/// whole command line, starting with the program name.
 #[must_use]
 pub fn known(
     error: &clap::Error,
@@ -28,19 +31,20 @@ pub fn known(
     signs(words).or_else(|| meant(words, is_node))
 }
 
-/// Signs that were pasted.
+/// Detects typographic quotes and dashes in the command line, and suggests the same command without
+/// them.
 #[must_use]
 pub fn signs(words: &[String]) -> Option<Failure> {
     let is_pasted = |text: &&String| text.starts_with(DASHES) || text.contains(QUOTES);
     let pasted = words.iter().skip(1).find(is_pasted)?;
     let what = if pasted.starts_with(DASHES) {
-        "begins with a dash that is no hyphen"
+        "starts with a typographic dash instead of a hyphen"
     } else {
-        "has quotes that a shell does not know"
+        "contains typographic quotes, which a shell does not treat as quotes"
     };
     let plain = words.iter().map(|text| {
         let bare = text.trim_start_matches(DASHES);
-        // Word processors make one dash of two hyphens.
+        // Word processors turn two hyphens into one dash.
         let hyphens = match (bare.len() == text.len(), bare.chars().count()) {
             (true, _) => "",
             (false, 1) => "-",
@@ -52,7 +56,7 @@ pub fn signs(words: &[String]) -> Option<Failure> {
     Some(Failure::usage(format!("`{pasted}` {what}")).next(plain.join(" ")))
 }
 
-/// The command that the same words are in another order, or with the options that they need.
+/// Tries to make the command line valid by swapping words or adding a missing `-f` or `-n`.
 fn meant(words: &[String], is_node: impl Fn(&str) -> bool) -> Option<Failure> {
     let (mut words, mut nodes, mut why) = (words.to_vec(), Vec::new(), None);
     for _ in 0..SLIPS {
@@ -68,16 +72,17 @@ fn meant(words: &[String], is_node: impl Fn(&str) -> bool) -> Option<Failure> {
         let told = match error.kind() {
             ErrorKind::InvalidSubcommand if place + 1 < words.len() => {
                 words.swap(place, place + 1);
-                format!("there is no command {slip}")
+                format!("unknown command {slip}")
             }
             ErrorKind::InvalidSubcommand => return None,
             _ if slip.ends_with(".yaml") || slip.ends_with(".yml") => {
                 let file = words.remove(place);
                 words.extend(["-f".to_owned(), file]);
-                format!("`{slip}` is one word too many: configs are named by -f")
+                format!("unexpected argument `{slip}`: specify config files with -f")
             }
             kind => {
-                // `logs cp1 kubelet`: the surplus word is the unit then.
+                // In `logs cp1 kubelet`, the parser rejects the unit, but the misplaced word is the
+                // machine name.
                 let place = (1..words.len()).find(|place| {
                     let named = ["-n", "--node", "-c", "--context"].contains(&&*words[place - 1]);
                     !named && is_node(&words[*place])
@@ -90,7 +95,7 @@ fn meant(words: &[String], is_node: impl Fn(&str) -> bool) -> Option<Failure> {
                     return None;
                 }
                 nodes.push(words.remove(place));
-                format!("`{slip}` is one word too many: machines are named by -n")
+                format!("unexpected argument `{slip}`: specify machines with -n")
             }
         };
         why.get_or_insert(told);
@@ -98,7 +103,7 @@ fn meant(words: &[String], is_node: impl Fn(&str) -> bool) -> Option<Failure> {
     None
 }
 
-/// Whether the command is one for machines.
+/// Whether the command line runs a command that contacts machines.
 fn speaks(words: &[String]) -> bool {
     let ours = examples::command();
     let mut words = words.iter().skip(1);
@@ -106,7 +111,7 @@ fn speaks(words: &[String]) -> bool {
     command.is_some_and(|command| name::speaks(command))
 }
 
-/// The word that does not belong where it is, and is no option.
+/// Returns the word that the parser rejected, unless it is an option.
 fn slip(error: &clap::Error) -> Option<String> {
     let kind = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,

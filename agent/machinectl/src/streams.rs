@@ -1,4 +1,4 @@
-//! Streams of several machines at once, printed as they come.
+//! Prints the gRPC streams of several machines concurrently, as their items arrive.
 
 use machined_proto::v1::machine_service_client::MachineServiceClient;
 use tonic::transport::Channel;
@@ -10,8 +10,8 @@ use crate::fleet;
 use crate::session::Session;
 use crate::target::Target;
 
-/// Prints every item of every machine's stream. The node's name goes with each item where there
-/// are several machines. A stream that breaks ends its machine only.
+/// Prints every item of each machine's stream, with the node name if there are several machines. If
+/// one stream fails, the others continue.
 pub(crate) async fn show<T, F>(
     session: &Session,
     targets: Vec<Target>,

@@ -1,4 +1,5 @@
-//! Which machine is meant: `[NAME=]HOST[:PORT]`, or a name that the context knows.
+//! Resolves `-n` values to target machines. A value is `[NAME=]HOST[:PORT]` or the name of a node
+//! in the context.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,39 +9,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
-/// One machine to talk to.
+/// The name and API address of a machine that a command connects to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// The node's name, which its certificate must carry; without one the host stands in.
+    /// The node name, which the machine's certificate must contain. If `None`, the host is used
+    /// instead.
     pub name: Option<String>,
-    /// A DNS name or an address.
+    /// A DNS name or an IP address.
     pub host: String,
     /// The machine API's port.
     pub port: u16,
 }
 
-/// A node as the contexts file keeps it.
+/// A machine's name and address as stored in the contexts file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
-    /// Its name.
+    /// The name that selects this machine with `-n`.
     pub name: String,
-    /// `HOST[:PORT]`.
+    /// The machine API address, as `HOST[:PORT]`.
     pub address: String,
 }
 
 impl Target {
-    /// What tables and messages call it.
+    /// Returns the name shown in tables and messages: the node name, or else the host.
     pub fn label(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.host)
     }
 
-    /// The name that the machine's certificate must carry.
+    /// Returns the name that the machine's certificate must be valid for.
     pub fn server_name(&self) -> &str {
         self.label()
     }
 
-    /// `HOST:PORT`, with brackets where the host is an IPv6 address.
+    /// Returns `HOST:PORT`, with brackets around an IPv6 address.
     pub fn address(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -49,7 +51,7 @@ impl Target {
         }
     }
 
-    /// As the contexts file keeps it.
+    /// Converts the target to an entry for the contexts file.
     pub fn as_node(&self) -> Node {
         Node {
             name: self.label().to_owned(),
@@ -97,10 +99,11 @@ impl FromStr for Target {
 }
 
 fn bad(text: &str) -> String {
-    format!("`{text}` is not a node: say [NAME=]HOST[:PORT], as in cp1=10.0.2.15")
+    format!("`{text}` is not a valid node: use [NAME=]HOST[:PORT], for example cp1=10.0.2.15")
 }
 
-/// Host and port. An IPv6 address needs brackets only where a port follows.
+/// Splits an address into its host and optional port. An IPv6 address needs brackets only if a port
+/// follows.
 fn split(place: &str) -> Option<(&str, Option<&str>)> {
     if let Some(rest) = place.strip_prefix('[') {
         let (host, rest) = rest.split_once(']')?;
@@ -123,8 +126,8 @@ fn check_host(host: &str, text: &str) -> Result<(), String> {
     if valid { Ok(()) } else { Err(bad(text)) }
 }
 
-/// The machines meant by `-n` options: names from the context first, then addresses.
-/// No option means every node that the context knows.
+/// Resolves `-n` values to targets, trying each as a node name in the context and then as an
+/// address. Without any `-n`, returns all of the context's nodes.
 pub fn choose(asked: &[String], known: &[Node]) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
     if asked.is_empty() {
@@ -139,7 +142,7 @@ pub fn choose(asked: &[String], known: &[Node]) -> Result<Vec<Target>, Failure> 
         };
         if targets.iter().any(|other| other.label() == target.label()) {
             return Err(Failure::usage(format!(
-                "node {} is named twice",
+                "node {} is specified more than once",
                 target.label()
             )));
         }
@@ -147,14 +150,14 @@ pub fn choose(asked: &[String], known: &[Node]) -> Result<Vec<Target>, Failure> 
     }
     if targets.is_empty() {
         return Err(
-            Failure::usage("no node: the context knows none and -n names none")
-                .next("say -n NAME=HOST, or keep it: machinectl context add … -n NAME=HOST"),
+            Failure::usage("no target machine: the context has no nodes and -n was not given")
+                .next("pass -n NAME=HOST, or save the node in the context: machinectl context add … -n NAME=HOST"),
         );
     }
     Ok(targets)
 }
 
-/// The one machine meant, for commands that must never reach several by accident.
+/// Resolves exactly one target, for commands that must never run on several machines by accident.
 pub fn choose_one(asked: &[String], known: &[Node], verb: &str) -> Result<Target, Failure> {
     let mut targets = choose(asked, known)?;
     match targets.pop() {
@@ -166,11 +169,12 @@ pub fn choose_one(asked: &[String], known: &[Node], verb: &str) -> Result<Target
     }
 }
 
-/// The machines meant, for commands that disrupt: more than one only if all are named.
+/// Resolves the targets of a disruptive command. If the context has several nodes, the targets must
+/// be named with `-n`.
 pub fn choose_named(asked: &[String], known: &[Node], verb: &str) -> Result<Vec<Target>, Failure> {
     if asked.is_empty() && known.len() > 1 {
         return Err(
-            Failure::usage(format!("{verb} needs to be told which nodes"))
+            Failure::usage(format!("{verb} requires the target nodes to be named with -n"))
                 .next(format!("machinectl {verb} -n NAME [-n NAME]…")),
         );
     }
@@ -178,7 +182,7 @@ pub fn choose_named(asked: &[String], known: &[Node], verb: &str) -> Result<Vec<
 }
 
 fn from_context(node: &Node) -> Result<Target, Failure> {
-    let told = |error| Failure::usage(format!("node {} in the contexts file: {error}", node.name));
+    let told = |error| Failure::usage(format!("invalid address for node {} in the contexts file: {error}", node.name));
     let place: Target = node.address.parse().map_err(told)?;
     Ok(Target {
         name: Some(node.name.clone()),

@@ -1,13 +1,13 @@
-//! Durations as people type them, times as tables show them.
+//! Parses durations and times from the command line, and formats them for output.
 
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
-/// The longest duration that anything here may take; more is a slip of the finger.
+/// The longest accepted duration (100 years). Anything longer is assumed to be a typo.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Reads `90s`, `5m`, `1h30m`, `7d`, or a bare number of seconds.
+/// Parses a duration such as `90s`, `5m`, `1h30m` or `7d`, or a bare number of seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let read = || -> Option<Duration> {
         if let Ok(seconds) = text.parse::<u64>() {
@@ -23,25 +23,26 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     read().filter(|read| *read <= LONGEST).ok_or_else(told)
 }
 
-/// Reads how long to wait: no time at all is no wait.
+/// Parses a timeout, which must be longer than zero.
 pub fn patience(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("it must be longer than that".to_owned()),
+        Duration::ZERO => Err("the timeout must be longer than zero".to_owned()),
         read => Ok(read),
     }
 }
 
-/// Reads how long a certificate lives: one of less than a minute is over before it is used.
+/// Parses a certificate lifetime. It must be at least a minute, or the certificate would expire
+/// before it is used.
 pub fn lifetime(text: &str) -> Result<Duration, String> {
     let read = duration(text)?;
     if read < Duration::from_secs(60) {
-        Err(format!("`{text}` is less than a minute"))
+        Err(format!("the lifetime `{text}` is shorter than the minimum of one minute"))
     } else {
         Ok(read)
     }
 }
 
-/// Reads a moment in milliseconds since the epoch: RFC 3339, or a duration before `now`.
+/// Parses an RFC 3339 time, or a duration before `now`, into milliseconds since the epoch.
 pub fn since(text: &str, now: Timestamp) -> Result<i64, String> {
     if let Ok(moment) = text.parse::<Timestamp>() {
         return Ok(moment.as_millisecond());
@@ -55,7 +56,8 @@ pub fn since(text: &str, now: Timestamp) -> Result<i64, String> {
     Ok(moment.as_millisecond().max(1))
 }
 
-/// A moment as tables show it: UTC, whole seconds. Empty for 0, which means none.
+/// Formats milliseconds since the epoch as a UTC time in whole seconds. Returns an empty string for
+/// 0, which means unset.
 pub fn shown(millis: i64) -> String {
     if millis == 0 {
         return String::new();
@@ -66,7 +68,7 @@ pub fn shown(millis: i64) -> String {
     }
 }
 
-/// A span as progress shows it.
+/// Formats a duration compactly, such as `42s`, `3m05s` or `1h20m`.
 pub fn span(length: Duration) -> String {
     let seconds = length.as_secs();
     match (seconds / 3600, seconds / 60 % 60, seconds % 60) {

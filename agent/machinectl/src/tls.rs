@@ -1,4 +1,5 @@
-//! Who is believed: the cluster's machine CA, or, for a machine with a code, nobody yet.
+//! Builds TLS client configs: one that verifies machines against the cluster's machine CA, and one
+//! that skips verification for enrollment with a code.
 
 use std::sync::Arc;
 
@@ -14,39 +15,42 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::identity::ANY_MACHINE;
 
-/// The label that ties an enrolment code to one TLS connection.
+/// The TLS exporter label that binds an enrollment code proof to one connection.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-machined-enrolment";
 
-/// By what name a machine is believed.
+/// Which names are accepted in a machine's server certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Names {
-    /// The one by which it is asked.
+    /// Only the target's own name.
     Own,
-    /// Also that of a medium for many, whose certificate everybody has who has such a medium: for an install alone.
+    /// Also the shared name of machines that booted from an installer image. Anyone with the image
+    /// has that certificate, so it must not be accepted where a configured machine is expected.
     OwnOrNone,
 }
 
-/// What is told of a machine that waits on such a medium, where another is meant.
-pub const ON_MEDIUM: &str = "it waits on a medium";
+/// The TLS error text for a machine that presents an installer image's shared certificate when its
+/// own certificate is required.
+pub const ON_MEDIUM: &str = "the machine booted from an installer image and is waiting for a config";
 
-/// TLS 1.3 with the context's client certificate; the machine CA vouches for the machine.
+/// Builds a TLS 1.3 config that presents the context's client certificate and verifies the machine
+/// against the machine CA.
 pub fn with_authority(context: &Context, names: Names) -> Result<ClientConfig, Failure> {
     let told = |what: &str| {
-        Failure::usage(format!("context {}: {what} cannot be read", context.name))
-            .next("make the context anew: machinectl context add … --force")
+        Failure::usage(format!("context {}: cannot load {what}", context.name))
+            .next("recreate the context: machinectl context add … --force")
     };
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(&context.ca).ok_or_else(|| told("its CA certificate"))? {
+    for certificate in certificates(&context.ca).ok_or_else(|| told("the CA certificate"))? {
         roots
             .add(certificate)
-            .map_err(|_| told("its CA certificate"))?;
+            .map_err(|_| told("the CA certificate"))?;
     }
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .build()
-        .map_err(|_| told("its CA certificate"))?;
-    let chain = certificates(&context.certificate).ok_or_else(|| told("its certificate"))?;
-    let key = private_key(&context.key).ok_or_else(|| told("its key"))?;
+        .map_err(|_| told("the CA certificate"))?;
+    let chain = certificates(&context.certificate).ok_or_else(|| told("the client certificate"))?;
+    let key = private_key(&context.key).ok_or_else(|| told("the client key"))?;
     let config = builder(provider)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(OfCluster {
@@ -54,11 +58,12 @@ pub fn with_authority(context: &Context, names: Names) -> Result<ClientConfig, F
             names,
         }))
         .with_client_auth_cert(chain, key)
-        .map_err(|_| told("its key, which does not fit the certificate,"))?;
+        .map_err(|_| told("the client key, which does not match the client certificate"))?;
     Ok(finished(config))
 }
 
-/// TLS 1.3 that believes no certificate: the code proves the machine afterwards.
+/// Builds a TLS 1.3 config that accepts any server certificate. The caller must then authenticate
+/// the machine with the enrollment code.
 pub fn with_code() -> Result<ClientConfig, Failure> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let algorithms = provider.signature_verification_algorithms;
@@ -77,12 +82,13 @@ type Builder = rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>;
 fn builder(provider: Arc<CryptoProvider>) -> Result<Builder, Failure> {
     ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| Failure::failed(format!("prepare TLS 1.3: {error}")))
+        .map_err(|error| Failure::failed(format!("cannot configure TLS 1.3: {error}")))
 }
 
 fn finished(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![b"h2".to_vec()];
-    // A resumed connection would skip the certificates, which commands look at.
+    // Disable resumption: a resumed session would skip the certificate exchange, and commands
+    // inspect the machine's certificate.
     config.resumption = Resumption::disabled();
     config
 }
@@ -96,7 +102,8 @@ fn private_key(key: &Secret) -> Option<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(key.expose().as_bytes()).ok()
 }
 
-/// Believes the machine CA. A machine that waits for its config on a medium for many has no name of its own yet.
+/// Verifies a machine's certificate against the machine CA. Depending on `names`, also accepts the
+/// shared name of machines that booted from an installer image.
 #[derive(Debug)]
 struct OfCluster {
     inner: Arc<WebPkiServerVerifier>,

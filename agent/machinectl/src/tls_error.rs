@@ -1,6 +1,7 @@
-//! A stream that remembers the TLS error it saw. With TLS 1.3 a machine refuses a
-//! client's certificate only after the client's handshake is done; what callers then
-//! get is a broken pipe, and the reason is lost unless somebody keeps it.
+//! A stream wrapper that records the first TLS error on a connection.
+//!
+//! In TLS 1.3 a machine rejects a client certificate only after the client has finished its
+//! handshake. Callers then see only a broken pipe, and the reason would otherwise be lost.
 
 use std::io;
 use std::pin::Pin;
@@ -9,7 +10,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What one connection saw.
+/// The first TLS error on a connection, and whether the peer ever sent data.
 #[derive(Debug, Default)]
 pub struct Notes {
     tls: OnceLock<rustls::Error>,
@@ -17,12 +18,12 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// The first TLS error, for example the machine's alert.
+    /// Returns the first TLS error on the connection, such as an alert from the machine.
     pub fn tls(&self) -> Option<&rustls::Error> {
         self.tls.get()
     }
 
-    /// Whether the machine ever said anything after the handshake.
+    /// Whether the machine sent any data after the handshake.
     pub fn heard(&self) -> bool {
         self.heard.get().is_some()
     }
@@ -32,13 +33,13 @@ impl Notes {
             .get_ref()
             .and_then(|inner| inner.downcast_ref::<rustls::Error>());
         if let Some(tls) = inner {
-            // Only the first error is the cause.
+            // Keep only the first error, which is the cause of any later ones.
             let _ = self.tls.set(tls.clone());
         }
     }
 }
 
-/// The wrapped stream.
+/// A TLS stream that records its errors in a shared [`ConnectionDiagnostics`].
 #[derive(Debug)]
 pub struct Noted<S> {
     inner: S,
@@ -46,7 +47,7 @@ pub struct Noted<S> {
 }
 
 impl<S> Noted<S> {
-    /// Wraps a stream.
+    /// Wraps `inner` so that its TLS errors are recorded in `diagnostics`.
     pub fn new(inner: S, notes: Arc<Notes>) -> Self {
         Self { inner, notes }
     }
@@ -72,7 +73,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Noted<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Noted<S> {
-    /// After a failed write the alert that explains it may still wait to be read.
+    /// Tries one read after a failed write, because the TLS alert that explains the failure may
+    /// still be unread.
     fn look_for_alert(&mut self, cx: &mut Context<'_>) {
         let mut space = [0_u8; 64];
         let mut buf = ReadBuf::new(&mut space);

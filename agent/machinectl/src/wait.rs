@@ -1,4 +1,5 @@
-//! Waiting for a machine, visibly: one line on standard error for everything that changes.
+//! Waits for a machine to apply a config or become ready, and prints each state change to standard
+//! error.
 
 mod boots;
 mod progress;
@@ -19,31 +20,31 @@ use crate::session::Session;
 use crate::target::Target;
 use crate::time;
 
-/// How often a machine is asked. One small call; nothing on the machine runs because of it.
+/// How often a machine's status is polled. The call is cheap and triggers no work on the machine.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is waited for.
+/// The machine state to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// This generation or a later one is in force and in effect, as far as it can be before the
-    /// cluster is bootstrapped.
+    /// This config generation or a later one is active and applied, as far as that is possible
+    /// before the cluster is bootstrapped.
     Applied(u64),
-    /// Everything is in effect, and the node is Ready where the machine is one.
+    /// The config is fully applied and, if the machine is a Kubernetes node, the node is Ready.
     Ready,
 }
 
-/// Why waiting ended well.
+/// How a successful wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reached {
-    /// The goal itself.
+    /// The goal was reached completely.
     Goal,
-    /// The goal, but for what waits for the next boot.
+    /// The goal was reached, except for changes that take effect on the next boot.
     NextBoot,
-    /// Only an order from a person is missing.
+    /// The machine cannot progress further until the user bootstraps the cluster.
     NeedsBootstrap,
 }
 
-/// Waits until the goal is reached or the time is up.
+/// Waits until the machine reaches the goal or the timeout expires, printing its progress.
 pub async fn until(
     session: &Session,
     target: &Target,
@@ -60,7 +61,7 @@ pub async fn until(
     .await
 }
 
-/// The same, with the caller's progress.
+/// Waits like [`until`], but prints progress through the caller's [`Progress`].
 pub async fn follow(
     session: &Session,
     target: &Target,
@@ -76,7 +77,7 @@ pub async fn follow(
     }
 }
 
-/// In which boot a machine is.
+/// Returns the ID of the machine's current boot.
 pub async fn boot(link: &Link) -> Result<String, Failure> {
     let version = link
         .call("version", link.machine().version(VersionRequest {}))
@@ -106,8 +107,8 @@ async fn watch(
                 taken_back(target, goal, last.as_ref(), &status)?;
                 *last = Some(status);
             }
-            // A machine that restarts its API, or has yet to begin with it, is waited for.
-            // After enrolment its certificate is replaced, so distrust may pass too.
+            // Keep waiting while the machine's API is restarting or not up yet. Certificate errors
+            // may be temporary too, because the machine replaces its certificate after enrollment.
             Err(failure) => {
                 if failure.kind == Kind::Usage {
                     return Err(failure);
@@ -158,7 +159,8 @@ async fn ask(
         .await
 }
 
-/// A try that has ended before the machine was well is not waited for any more.
+/// Fails if the machine reverted the awaited config, because a config in `try` mode was not
+/// confirmed in time.
 fn taken_back(
     target: &Target,
     goal: Goal,
@@ -168,18 +170,19 @@ fn taken_back(
     let there = |status: &StatusResponse| matches!(goal, Goal::Applied(wanted) if status.generation >= wanted);
     if last.is_some_and(there) && !there(now) {
         let message = format!(
-            "{target}: went back to generation {}: the new config was not confirmed in time",
+            "{target}: rolled back to config generation {}: the new config was not confirmed in time",
             now.generation
         );
-        return Err(Failure::refused(message).next("machinectl events says what it waited for"));
+        return Err(Failure::refused(message).next("see what the machine was waiting for with: machinectl events"));
     }
     Ok(())
 }
 
-/// Conditions by which a part of a config is not in effect.
+/// The conditions that mean that part of a config could not be applied.
 const REFUSED: [&str; 3] = ["kernel-refused", "settings-refused", "volume-missing"];
 
-/// What programs say of a config that they do not run with. All have been asked once the machine has settled.
+/// Fails if a component rejected part of the awaited config. This is checked only after the machine
+/// has settled, when every component has tried the config.
 fn refused(target: &Target, goal: Goal, status: &StatusResponse) -> Result<(), Failure> {
     let Goal::Applied(generation) = goal else {
         return Ok(());
@@ -191,7 +194,7 @@ fn refused(target: &Target, goal: Goal, status: &StatusResponse) -> Result<(), F
         return Ok(());
     };
     let mut message =
-        format!("{target}: generation {generation} is in force, and not all of it in effect:");
+        format!("{target}: config generation {generation} is active, but parts of it could not be applied:");
     for Condition {
         name,
         object,
@@ -211,7 +214,7 @@ fn reached(goal: Goal, status: &StatusResponse) -> Option<Reached> {
             (status.settled && ready).then_some(Reached::Goal)
         }
         Goal::Applied(generation) if status.generation < generation => None,
-        // What ends again and again is not in effect.
+        // A config does not count as applied while a component is in a crash loop.
         Goal::Applied(_) if status.settled => {
             let loops = status
                 .conditions
@@ -228,12 +231,14 @@ fn reached(goal: Goal, status: &StatusResponse) -> Option<Reached> {
     }
 }
 
-/// Whether the machine is to be a node of Kubernetes.
+/// Whether the machine's role makes it a Kubernetes node, which is true for every role except
+/// `etcd`.
 pub fn is_node(status: &StatusResponse) -> bool {
     status.role != Role::Etcd.as_str()
 }
 
-/// Only stages that wait for `bootstrap`, and those behind them, are not settled. What was seen of the config before does not count.
+/// Whether the only unsettled stages are those that wait for `bootstrap` and the stages held behind
+/// them. A status that was computed for an earlier config does not count.
 fn needs_bootstrap(status: &StatusResponse) -> bool {
     if ![0, status.generation].contains(&status.looked_at) {
         return false;
@@ -256,9 +261,9 @@ fn needs_bootstrap(status: &StatusResponse) -> bool {
 }
 
 fn too_long(target: &Target, timeout: Duration, last: Option<StatusResponse>) -> Failure {
-    let mut message = format!("{target}: not there after {}", time::span(timeout));
+    let mut message = format!("{target}: timed out after {} waiting for the machine", time::span(timeout));
     match last {
-        None => message.push_str("; it never answered"),
+        None => message.push_str("; the machine never responded"),
         Some(status) => {
             for stage in status
                 .stages
@@ -281,7 +286,7 @@ fn too_long(target: &Target, timeout: Duration, last: Option<StatusResponse>) ->
             }
         }
     }
-    Failure::unreachable(message).next("machinectl health tells causes; the machine goes on trying")
+    Failure::unreachable(message).next("the machine keeps trying; find the cause with: machinectl health")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `bootstrap`.
+//! The `bootstrap` command, which starts a new cluster on one machine.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use crate::session::Session;
 use crate::target::{self, Target};
 use crate::wait::{self, Goal};
 
-/// The longest that others are asked.
+/// How long to wait for each of the context's other machines to report whether it is bootstrapped.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Orders one machine to begin a new cluster. Never several at once: each would begin its own.
+/// Bootstraps a new cluster on one machine. Only one target is allowed, because each machine would
+/// start a separate cluster.
 pub(super) async fn run(common: &Common, wait: Wait) -> Result<(), Failure> {
     let session = Session::open(common)?;
     let target = session.target("bootstrap")?;
     let link = session.connect(&target).await?;
     if let Some(begun) = begun_elsewhere(&session, &target, &link).await {
         return Err(Failure::refused(format!(
-            "{begun} has begun this cluster, or is about to: {} joins it by itself",
+            "{begun} has already bootstrapped this cluster, or is about to: {} will join it automatically",
             target.label()
         ))
         .next(command!(
-            "machinectl status -n {} says what it waits for; a cluster that was lost: machinectl etcd recover \
-             --dry-run -n {}",
+            "to see what the machine is waiting for: machinectl status -n {}; to recover a lost cluster: machinectl etcd recover --dry-run -n {}",
             session.said(&target),
             begun
         )));
@@ -40,7 +40,7 @@ pub(super) async fn run(common: &Common, wait: Wait) -> Result<(), Failure> {
         .order;
     drop(link);
     files::print(&format!(
-        "{}: bootstrap ordered ({order})\n",
+        "{}: bootstrap requested ({order})\n",
         target.label()
     ))?;
     if wait.wait {
@@ -50,12 +50,15 @@ pub(super) async fn run(common: &Common, wait: Wait) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Which other machine of the context belongs to a cluster's etcd, or has been told to begin one. The machine that is
-/// asked looks itself, but only where its config and its network lead; and two orders within seconds do not see each
-/// other there. Who is away, or says nothing of it, keeps nobody from beginning.
+/// Returns the name of another machine in the context that already has etcd state or a bootstrap
+/// request.
+///
+/// The target makes a similar check, but only of the machines that its config and network lead to,
+/// and that check misses two requests made within seconds. A machine that is unreachable or does
+/// not report its state does not block the bootstrap.
 async fn begun_elsewhere(session: &Session, target: &Target, link: &Link) -> Option<String> {
     let (role, own) = look(link).await?;
-    // The same order again.
+    // The request repeats an earlier bootstrap of the same machine.
     if own {
         return None;
     }
@@ -67,19 +70,21 @@ async fn begun_elsewhere(session: &Session, target: &Target, link: &Link) -> Opt
                 .ok()?;
         let heard = async { look(&session.connect(&other).await.ok()?).await };
         let (as_what, begun) = tokio::time::timeout(PEER_TIMEOUT, heard).await.ok()??;
-        // Where etcd has machines of its own it begins there, and the cluster on a control plane.
+        // Only machines of the same role conflict: with dedicated etcd machines, etcd is
+        // bootstrapped on one of them and Kubernetes on a control plane.
         (begun && as_what == role).then(|| node.name.clone())
     });
     let asked = futures_util::future::join_all(asked).await;
     asked.into_iter().flatten().next()
 }
 
-/// Whether a machine has begun a cluster, or been told to. One that does not say has not.
+/// Whether the machine is bootstrapped or has a bootstrap request. Returns `false` if the machine
+/// does not report its state.
 pub(crate) async fn has_begun(link: &Link) -> bool {
     look(link).await.is_some_and(|(_, begun)| begun)
 }
 
-/// Its role, and whether it has begun a cluster, belongs to one, or is about to.
+/// Returns the machine's role, and whether the machine has etcd state or a bootstrap request.
 async fn look(link: &Link) -> Option<(String, bool)> {
     let mut machine = link.machine();
     let version = machine.version(VersionRequest {}).await.ok()?.into_inner();

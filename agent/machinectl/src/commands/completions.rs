@@ -1,4 +1,4 @@
-//! `completions` and `man`.
+//! The `completions` and `man` commands, which generate shell completion scripts and manual pages.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::files::{self, Access};
 use crate::name;
 
-/// Prints a completion script.
+/// Prints the completion script for a shell.
 pub(super) fn script(shell: clap_complete::Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut examples::command(), name::own(), &mut script);
@@ -27,21 +27,22 @@ pub(super) fn man(folder: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The page of a command that is named by its words, and those of the commands below it.
+/// Writes the manual pages of a command and its subcommands, and returns their number. `words` is
+/// the command's path, such as `gen config`.
 fn pages(folder: &Path, command: &clap::Command, words: &str) -> Result<usize, Failure> {
     let whole = format!("{} {words}", name::own());
-    // The page of `gen config` is machinectl-gen-config, as git's are.
+    // Pages are named like git's: `gen config` becomes machinectl-gen-config.
     let name = whole.trim_end().replace(' ', "-");
     let named = command
         .clone()
-        // They have a section of their own.
+        // The examples get their own section instead.
         .after_help(Resettable::Reset)
         .display_name(name.clone())
         .bin_name(whole.trim_end().to_owned());
     let mut page = Vec::new();
     let made = clap_mangen::Man::new(named).render(&mut page);
     made.and_then(|()| typed(words).to_writer(&mut page))
-        .map_err(|error| Failure::failed(format!("make the page of {name}: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot render the manual page {name}: {error}")))?;
     files::write(&folder.join(format!("{name}.1")), &page, Access::Everyone)?;
     let mut count = 1;
     for inner in command
@@ -56,7 +57,7 @@ fn pages(folder: &Path, command: &clap::Command, words: &str) -> Result<usize, F
     Ok(count)
 }
 
-/// A page's last section: what people type.
+/// Builds the EXAMPLES section of a command's manual page.
 fn typed(words: &str) -> Roff {
     let mut section = Roff::new();
     section.control("SH", ["EXAMPLES"]).control("nf", []);

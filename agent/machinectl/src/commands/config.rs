@@ -1,4 +1,5 @@
-//! `config …` and `confirm`.
+//! The `config` subcommands (`get`, `history`, `rollback`, `diff`) and `confirm`, which work on a
+//! machine's stored config generations.
 
 use machined_proto::v1::{
     ApplyConfigRequest, ApplyMode, ConfirmConfigRequest, Generation, GetConfigRequest,
@@ -17,7 +18,7 @@ use crate::output::{self, table, yes};
 use crate::session::Session;
 use crate::time;
 
-/// Runs `config …`.
+/// Runs a `config` subcommand.
 pub(super) async fn run(common: &Common, command: ConfigCommand) -> Result<(), Failure> {
     let session = Session::open(common)?;
     match command {
@@ -36,7 +37,7 @@ pub(super) async fn run(common: &Common, command: ConfigCommand) -> Result<(), F
     }
 }
 
-/// Keeps a config that is being tried.
+/// Confirms a config that was applied in `try` mode, so that the machine does not revert it.
 pub(super) async fn confirm(common: &Common, generation: u64) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let outcomes = fleet::ask(session.named_targets("confirm")?, |target| async move {
@@ -158,7 +159,7 @@ async fn rollback(session: &Session, generation: u64, expected: u64) -> Result<(
     )
     .await;
     tell(outcomes, |new| {
-        format!("generation {generation} is in force again, as generation {new}")
+        format!("rolled back to config generation {generation}, which is now active as generation {new}")
     })
 }
 
@@ -170,7 +171,7 @@ async fn diff(session: &Session, old: Option<u64>, new: Option<u64>) -> Result<(
             Some(old) => old,
             None => before(&generations(&link).await?, newer.generation).ok_or_else(|| {
                 Failure::failed(format!(
-                    "{}: nothing is kept from before generation {}",
+                    "{}: no config older than generation {} is stored",
                     target.label(),
                     newer.generation
                 ))
@@ -199,7 +200,8 @@ fn unified(older: &GetConfigResponse, newer: &GetConfigResponse) -> String {
     diff.unified_diff().header(&names.0, &names.1).to_string()
 }
 
-/// The machine itself compares: it knows the secrets, of which only "changed" may be shown.
+/// Shows the diff between a local file and the machine's active config. The machine computes the
+/// diff because it holds the secrets, which may only be shown as "changed".
 async fn diff_file(
     session: &Session,
     file: &std::path::Path,

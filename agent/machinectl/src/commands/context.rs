@@ -1,4 +1,5 @@
-//! `context …`.
+//! The `context` subcommands, which list, add, select and remove the clusters and client
+//! credentials in the contexts file.
 
 use std::path::Path;
 
@@ -17,7 +18,7 @@ use crate::session;
 use crate::target::{Node, Target};
 use crate::time;
 
-/// Runs `context …`.
+/// Runs a `context` subcommand.
 pub(super) fn run(common: &Common, command: ContextCommand) -> Result<(), Failure> {
     let mut contexts = match command {
         ContextCommand::List { .. } | ContextCommand::Show { .. } => session::contexts()?,
@@ -42,7 +43,7 @@ pub(super) fn run(common: &Common, command: ContextCommand) -> Result<(), Failur
         ContextCommand::Use { name } => {
             contexts.make_current(&name)?;
             contexts.save()?;
-            crate::tell!("context {name} is the current one");
+            crate::tell!("switched to context {name}");
             Ok(())
         }
         ContextCommand::Show { name, output } => {
@@ -60,21 +61,21 @@ pub(super) fn run(common: &Common, command: ContextCommand) -> Result<(), Failur
             contexts.save()?;
             let nodes = contexts.find(&args.name).map_or(0, |c| c.nodes.len());
             let current = if current {
-                ", and is the current one"
+                ", and is now the current context"
             } else {
                 ""
             };
-            crate::tell!("context {} knows {nodes} nodes{current}", args.name);
+            crate::tell!("context {} has {nodes} nodes{current}", args.name);
             if nodes == 0 {
                 let add = command!("machinectl context add {} … -n NAME=ADDRESS", args.name);
-                crate::tell!("to name them: {add}");
+                crate::tell!("to add nodes to the context: {add}");
             }
             Ok(())
         }
         ContextCommand::Remove { name } => {
             contexts.remove(&name)?;
             contexts.save()?;
-            crate::tell!("context {name} is removed");
+            crate::tell!("removed context {name}");
             Ok(())
         }
     }
@@ -108,7 +109,8 @@ fn made(common: &Common, args: &AddContextArgs) -> Result<Context, Failure> {
     checked(context, ca, certificate, key)
 }
 
-/// Refuses files that do not belong together: later they would fail in darker words.
+/// Checks that the CA, certificate and key belong together. A mismatch would otherwise show up
+/// later as an obscure TLS error.
 fn checked(
     context: Context,
     ca: &Path,
@@ -121,21 +123,21 @@ fn checked(
     };
     if !facts(ca, &context.ca)?.is_ca {
         return Err(Failure::usage(format!(
-            "{} is no CA certificate",
+            "{} is not a CA certificate",
             ca.display()
         )));
     }
     facts(certificate, &context.certificate)?;
     if !machine_pki::issued_by(&context.certificate, &context.ca) {
         return Err(Failure::usage(format!(
-            "{} was not issued by {}",
+            "certificate {} was not issued by the CA {}",
             certificate.display(),
             ca.display()
         )));
     }
     if !machine_pki::key_matches(&context.certificate, &context.key) {
         return Err(Failure::usage(format!(
-            "{} is not the key of {}",
+            "key {} does not match the certificate {}",
             key.display(),
             certificate.display()
         )));
@@ -149,8 +151,8 @@ pub(super) fn nodes(asked: &[String]) -> Result<Vec<Node>, Failure> {
     let mut nodes: Vec<Node> = Vec::with_capacity(targets.len());
     for node in targets.iter().map(Target::as_node) {
         if nodes.iter().any(|other| other.name == node.name) {
-            let message = format!("two nodes are called {}", node.name);
-            return Err(Failure::usage(message).next("give each -n a name of its own"));
+            let message = format!("duplicate node name {}", node.name);
+            return Err(Failure::usage(message).next("give each -n a unique name"));
         }
         nodes.push(node);
     }

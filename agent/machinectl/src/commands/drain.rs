@@ -1,4 +1,4 @@
-//! What the commands that drain a node tell the user beforehand.
+//! Previews and warnings that commands print before they drain a node.
 
 use machined_proto::v1::{PreviewDrainRequest, PreviewDrainResponse};
 

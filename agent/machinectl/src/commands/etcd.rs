@@ -1,4 +1,5 @@
-//! `etcd …`.
+//! The `etcd` subcommands. This file implements `members`, `remove`, `forfeit-leadership` and
+//! `snapshot`; the submodules implement the rest.
 
 mod backups;
 pub(super) mod care;
@@ -26,12 +27,12 @@ use crate::session::Session;
 use crate::time;
 use machine_plan::snapshot::Checked;
 
-/// How often the way of a snapshot is told.
+/// How often the progress of a snapshot download is printed.
 const TOLD: Duration = Duration::from_secs(2);
 
 const MIB: u64 = 1 << 20;
 
-/// Shows, takes out, copies.
+/// Runs an `etcd` subcommand.
 pub(super) async fn run(common: &Common, command: EtcdCommand) -> Result<(), Failure> {
     let session = Session::open(common)?;
     match command {
@@ -52,7 +53,8 @@ pub(super) async fn run(common: &Common, command: EtcdCommand) -> Result<(), Fai
 
 type Machine = MachineServiceClient<Channel>;
 
-/// Any machine with a member will do; the first whose answer is taken, or else the last.
+/// Calls the targets one by one and returns the first response that `accept` approves, or else the
+/// last response. If no machine responds, returns the first failure.
 async fn any<T>(
     session: &Session,
     verb: &str,
@@ -72,7 +74,7 @@ async fn any<T>(
             Err(failure) => first = first.or(Some(failure)),
         }
     }
-    let none = || first.unwrap_or_else(|| Failure::usage("no machine to ask"));
+    let none = || first.unwrap_or_else(|| Failure::usage("no target machine is selected"));
     last.ok_or_else(none)
 }
 
@@ -143,11 +145,11 @@ async fn remove(session: &Session, wanted: &str, force: bool) -> Result<(), Fail
             .map(|m| format!("{} ({:x})", shown(m), m.id))
             .collect();
         let what = match found.len() {
-            0 => "no member of etcd is called",
-            _ => "several members of etcd are called",
+            0 => "no etcd member is named",
+            _ => "several etcd members are named",
         };
         return Err(Failure::usage(format!("{what} {wanted}"))
-            .next(format!("give a name or an id of: {}", names.join(", "))));
+            .next(format!("specify one of these members by name or ID: {}", names.join(", "))));
     };
     let request = EtcdRemoveMemberRequest {
         id: member.id,
@@ -155,7 +157,7 @@ async fn remove(session: &Session, wanted: &str, force: bool) -> Result<(), Fail
     };
     let mut machine = link.machine();
     link.call(verb, machine.etcd_remove_member(request)).await?;
-    files::print(&format!("{} ({:x}) is removed\n", shown(member), member.id))
+    files::print(&format!("removed etcd member {} ({:x})\n", shown(member), member.id))
 }
 
 async fn forfeit(session: &Session) -> Result<(), Failure> {
@@ -169,8 +171,8 @@ async fn forfeit(session: &Session) -> Result<(), Failure> {
     .await;
     let lines: String = fleet::good(&outcomes)
         .map(|(node, leader)| match leader.as_str() {
-            "" => format!("{node}: it did not lead, or nobody else can\n"),
-            leader => format!("{node}: {leader} leads now\n"),
+            "" => format!("{node}: etcd leadership was not transferred: this member is not the leader, or no other member can take over\n"),
+            leader => format!("{node}: {leader} is now the etcd leader\n"),
         })
         .collect();
     files::print(&lines)?;
@@ -194,7 +196,8 @@ async fn snapshot(common: &Common, session: &Session, args: &SnapshotArgs) -> Re
     ))
 }
 
-/// A copy on its way here: its size and its digest, if it is whole.
+/// Receives a snapshot stream and passes each chunk to `write`. Returns the size and SHA-256
+/// digest, or an error if the snapshot is incomplete.
 async fn receive(
     common: &Common,
     link: &Link,
@@ -208,7 +211,7 @@ async fn receive(
         let part = part.map_err(|_| {
             let waited = time::span(common.request_timeout);
             Failure::unreachable(format!(
-                "{}: {verb}: nothing more came within {waited}",
+                "{}: {verb}: the download stalled: no data received for {waited}",
                 link.target()
             ))
         })?;
@@ -221,13 +224,13 @@ async fn receive(
             told = Instant::now();
             let all = checked.size() + part.remaining_bytes;
             let (came, all) = (checked.size() / MIB, all.div_ceil(MIB));
-            crate::tell!("{came} of {all} MiB");
+            crate::tell!("received {came} of {all} MiB");
         }
     }
     let size = checked.size();
     let digest = checked.finish().map_err(|why| {
-        Failure::failed(format!("{}: {verb}: {why}; nothing is kept", link.target()))
-            .next("try again, or another machine: -n NODE")
+        Failure::failed(format!("{}: {verb}: {why}; the download was discarded", link.target()))
+            .next("try again, or choose another machine with -n NODE")
     })?;
     Ok((size, digest))
 }

@@ -1,4 +1,4 @@
-//! `events`.
+//! The `events` command, which prints the agent's event log.
 
 use machined_proto::v1::{Event, EventsRequest};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::streams;
 use crate::time;
 
-/// Shows events of every machine meant, as they come.
+/// Prints the events of all selected machines as they arrive.
 pub(super) async fn run(common: &Common, args: EventsArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let request = EventsRequest {

@@ -1,4 +1,5 @@
-//! `gen …`.
+//! The `gen` subcommands, which generate cluster secrets, machine configs, enrollment bundles, the
+//! config schema and Prometheus files.
 
 pub(super) mod checks;
 mod config;
@@ -19,7 +20,7 @@ use crate::failure::Failure;
 use crate::files::{self, Access};
 use crate::identity;
 
-/// Runs `gen …`.
+/// Runs a `gen` subcommand.
 pub(super) fn run(common: &Common, command: GenerateCommand) -> Result<(), Failure> {
     match command {
         GenerateCommand::Secrets(args) => secrets(&args),
@@ -41,8 +42,8 @@ pub(super) fn told(error: GenerateError) -> Failure {
             .next(match &error {
                 GenerateError::Incomplete {
                     missing: "externalEtcd",
-                } => "gen secrets --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE makes some with it",
-                _ => "use the secrets file that gen secrets or gen config made",
+                } => "generate secrets that include the external etcd credentials: gen secrets --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
+                _ => "use a secrets file created by `gen secrets` or `gen config`",
             }),
         GenerateError::Pki(ref cause) => Failure::failed(format!("{error}: {cause}")),
     }
@@ -60,7 +61,9 @@ fn secrets(args: &SecretsArgs) -> Result<(), Failure> {
     hand_out(&args.output, &text, args.force)
 }
 
-/// A cluster without its own secrets gets no further machine, and its machines' configs may be the only copy.
+/// Refuses to replace a secrets file if a machine config in the same directory belongs to its
+/// cluster. No machine can be added to a cluster without its secrets, and this file may be the only
+/// copy.
 fn nobodys(path: &Path) -> Result<(), Failure> {
     let Ok(old) = files::read(path).map(|old| machine_config::read_secrets(&old)) else {
         return Ok(());
@@ -73,11 +76,11 @@ fn nobodys(path: &Path) -> Result<(), Failure> {
         .find(|(_, bundle)| bundle.config.cluster_id() == id);
     match ours {
         Some((config, _)) => Err(Failure::usage(format!(
-            "{} is the cluster's that {} is of: replaced, no machine could be added to it any more",
+            "refusing to replace {}: it holds the secrets of the cluster that {} belongs to, and no machine can be added to that cluster without them",
             path.display(),
             config.display()
         ))
-        .next("choose another name or folder: -o FILE")),
+        .next("choose another file name or directory with -o FILE")),
         None => Ok(()),
     }
 }
@@ -90,7 +93,7 @@ fn external_etcd(args: &SecretsArgs) -> Result<Option<EtcdClient>, Failure> {
     };
     let text = |path: &PathBuf| {
         let text = String::from_utf8(files::read(path)?);
-        text.map_err(|_| Failure::refused(format!("{}: not UTF-8", path.display())))
+        text.map_err(|_| Failure::refused(format!("{} is not valid UTF-8", path.display())))
     };
     Ok(Some(EtcdClient {
         ca: text(ca)?,
@@ -99,7 +102,7 @@ fn external_etcd(args: &SecretsArgs) -> Result<Option<EtcdClient>, Failure> {
     }))
 }
 
-/// Prints a secret where `-` asks for that, else writes a file of the owner's.
+/// Writes a secret to a file that only its owner can read, or to standard output if `path` is `-`.
 fn hand_out(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> {
     if path == Path::new("-") {
         return files::print(text.expose());
@@ -111,7 +114,7 @@ fn hand_out(path: &Path, text: &Secret, force: bool) -> Result<(), Failure> {
 
 fn schema(args: &SchemaArgs) -> Result<(), Failure> {
     let mut text = serde_json::to_string_pretty(&machine_config::json_schema())
-        .map_err(|error| Failure::failed(format!("write the schema: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot serialize the config schema: {error}")))?;
     text.push('\n');
     if args.output == Path::new("-") {
         return files::print(&text);
@@ -136,8 +139,9 @@ fn enrolment(args: &EnrolmentArgs) -> Result<(), Failure> {
     )
 }
 
-/// The secrets to use, and their text where they are new and must be kept.
-/// Secrets that are in the folder already are used again, never replaced.
+/// Loads the cluster secrets from `given` or from an existing file at `default_path`, which is
+/// never replaced. Otherwise generates new secrets and also returns their text for the caller to
+/// save.
 pub(super) fn cluster_secrets(
     given: Option<&Path>,
     kept: &Path,
@@ -146,12 +150,12 @@ pub(super) fn cluster_secrets(
         return Ok((None, documents::read_secrets(path)?));
     }
     if kept.symlink_metadata().is_ok() {
-        crate::tell!("using {}", kept.display());
+        crate::tell!("using the existing secrets in {}", kept.display());
         return Ok((None, documents::read_secrets(kept)?));
     }
     let text = make::secrets(SystemTime::now()).map_err(told)?;
     let secrets = machine_config::read_secrets(text.expose().as_bytes())
-        .map_err(|problems| Failure::failed(format!("read the new secrets: {problems}")))?;
+        .map_err(|problems| Failure::failed(format!("cannot parse the generated secrets: {problems}")))?;
     debug_assert!(secrets.authority(AuthorityKind::Machine).is_some());
     Ok((Some(text), secrets))
 }

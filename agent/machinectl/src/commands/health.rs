@@ -1,4 +1,5 @@
-//! `health`: everything that is wrong, not only the first thing.
+//! The `health` command, which checks the machines and the cluster and reports every problem, not
+//! only the first.
 
 use machine_plan::api_states::StageVerdict;
 use machine_plan::rollout::Phase;
@@ -25,19 +26,19 @@ use crate::target::Target;
 use crate::time;
 use crate::wait;
 
-/// The stage that waits until the node is Ready.
+/// The name of the stage that waits for the Kubernetes node to become Ready.
 const READY: &str = "ready";
 
-/// What was heard from one machine.
+/// The status, version and services that one machine reported for the health check.
 pub(super) struct Heard {
     pub(super) status: StatusResponse,
     pub(super) version: VersionResponse,
     pub(super) services: Vec<Service>,
-    /// Of etcd, by their ids.
+    /// The IDs of the etcd members that the machine knows.
     members: Vec<u64>,
 }
 
-/// One thing that is wrong.
+/// A problem that a health check found, with its cause and the suggested next step.
 #[derive(Debug, PartialEq)]
 pub(super) struct Finding {
     pub(super) node: String,
@@ -46,7 +47,8 @@ pub(super) struct Finding {
     pub(super) next: String,
 }
 
-/// A paragraph rather than a row: causes are long, and what is to be typed stays on one line.
+/// Formats a finding as a paragraph rather than a table row, because causes are long and a
+/// suggested command must stay on one line.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = self.cause.trim_end().replace('\n', "\n    ");
@@ -75,13 +77,13 @@ impl Finding {
     }
 }
 
-/// Checks every machine meant.
+/// Runs the health checks on all selected machines.
 pub(super) async fn run(common: &Common, output: Output) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.targets()?;
     let outcomes = fleet::ask(targets, |target| hear(session, target)).await;
     let findings = found(session, &outcomes);
-    // It is no fault that a boot is waited for.
+    // A change that waits for the next boot is reported, but is not a problem.
     for (node, heard) in fleet::good(&outcomes) {
         for change in &heard.status.next_boot {
             crate::tell!("{node}: next boot: {change}");
@@ -93,7 +95,7 @@ pub(super) async fn run(common: &Common, output: Output) -> Result<(), Failure> 
     })
 }
 
-/// All that is wrong.
+/// Collects the findings for the client certificate, each machine and the cluster as a whole.
 pub(super) fn found(session: &Session, outcomes: &[Outcome<Heard>]) -> Vec<Finding> {
     let mut findings = own_certificate(session);
     let of_machine = |outcome: &Outcome<Heard>| of_machine(outcome, &session.said(&outcome.target));
@@ -102,7 +104,7 @@ pub(super) fn found(session: &Session, outcomes: &[Outcome<Heard>]) -> Vec<Findi
     findings
 }
 
-/// Why nothing could be checked, where no machine at all was heard.
+/// Returns the failure kind for the exit code if no machine responded at all.
 pub(super) fn nobody<T>(outcomes: &[Outcome<T>]) -> Option<Kind> {
     let kinds = outcomes
         .iter()
@@ -115,11 +117,11 @@ async fn hear(session: &Session, target: Target) -> Result<Heard, Failure> {
     heard(&session.connect_to_waiting(&target).await?).await
 }
 
-/// Asks over a connection that is there.
+/// Queries a machine's status, version, services and etcd members over an existing connection.
 pub(super) async fn heard(link: &Link) -> Result<Heard, Failure> {
     if link.awaits_enrolment() {
         return Err(
-            Failure::failed("it is in maintenance: it has no config yet").next(command!(
+            Failure::failed("the machine is in maintenance mode and has no config yet").next(command!(
                 "machinectl apply-config -n {} -f FILE",
                 link.target().label()
             )),
@@ -134,7 +136,7 @@ pub(super) async fn heard(link: &Link) -> Result<Heard, Failure> {
     let mut machine = link.machine();
     let call = machine.list_services(ListServicesRequest {});
     let services = link.call("services", call).await?.services;
-    // Who has no member, or none that answers, says nothing of it.
+    // If the machine has no etcd member, or the member does not respond, the list stays empty.
     let members = match version.role.as_str() {
         "worker" => None,
         _ => link
@@ -163,12 +165,13 @@ fn own_certificate(session: &Session) -> Vec<Finding> {
     let finding = Finding::new(
         "(you)",
         "client certificate",
-        format!("it expires on {when}"),
+        format!("the client certificate expires on {when}"),
     );
     vec![finding.next(identity::renewal(&session.context, &facts))]
 }
 
-/// `said` is how the machine is named on the command line.
+/// Returns the findings for one machine. `node_arg` is the machine's `-n` value for suggested
+/// commands.
 fn of_machine(outcome: &Outcome<Heard>, said: &str) -> Vec<Finding> {
     let node = outcome.target.label();
     let heard = match &outcome.result {
@@ -181,17 +184,17 @@ fn of_machine(outcome: &Outcome<Heard>, said: &str) -> Vec<Finding> {
     let mut findings = of_conditions(node, &heard.status);
     findings.extend(of_stages(node, said, &heard.status));
     findings.extend(of_services(node, said, &heard.services));
-    // The stage that waits for it says why.
+    // A blocked `ready` stage already explains why the node is not Ready.
     let told = |stage: &Stage| stage.name == READY && stage.verdict == StageVerdict::Blocked;
     let told = heard.status.stages.iter().any(told);
     if wait::is_node(&heard.status) && !heard.status.node_ready && !told {
-        let finding = Finding::new(node, "node", "Kubernetes does not say that it is Ready");
+        let finding = Finding::new(node, "node", "Kubernetes does not report the node as Ready");
         findings.push(finding.next(command!("machinectl logs kubelet --tail 50 -n {}", said)));
     }
     if heard.status.revert_at_ms != 0 {
         let at = time::shown(heard.status.revert_at_ms);
-        let finding = Finding::new(node, "try", format!("its config goes back at {at}"));
-        findings.push(finding.next(command!("machinectl confirm -n {}, to keep it", said)));
+        let finding = Finding::new(node, "try", format!("the unconfirmed config will be reverted at {at}"));
+        findings.push(finding.next(command!("to keep the config: machinectl confirm -n {}", said)));
     }
     findings
 }
@@ -208,7 +211,7 @@ fn of_conditions(node: &str, status: &StatusResponse) -> Vec<Finding> {
 }
 
 fn of_stages(node: &str, said: &str, status: &StatusResponse) -> Vec<Finding> {
-    // Held stages wait for one that is listed itself.
+    // Skip held stages: each waits for another stage, which is reported instead.
     let open = status.stages.iter().filter(|stage| {
         !matches!(
             StageVerdict::parse(&stage.verdict),
@@ -216,12 +219,12 @@ fn of_stages(node: &str, said: &str, status: &StatusResponse) -> Vec<Finding> {
         )
     });
     let findings = open.map(|stage| {
-        // The machine itself says what to do, where somebody has to.
+        // If the stage needs manual action, the machine reports the next step.
         let (message, told) = output::cause_and_next(&stage.message, &stage.next_step);
         let next = match (told.is_empty(), StageVerdict::parse(&stage.verdict)) {
             (false, _) => told,
             (true, Some(StageVerdict::Acting)) => {
-                command!("wait: machinectl status --wait -n {}", said)
+                command!("wait for the stage to finish: machinectl status --wait -n {}", said)
             }
             (true, _) if stage.name == READY => {
                 command!("machinectl logs kubelet --tail 50 -n {}", said)
@@ -258,8 +261,8 @@ fn of_cluster(outcomes: &[Outcome<Heard>]) -> Vec<Finding> {
         findings.push(finding.next(&stopped.next_step));
     }
     let alike = match rollout.map(|rollout| Phase::parse(&rollout.state)) {
-        None | Some(Some(Phase::Done | Phase::Aborted)) => "bring all nodes to the same version",
-        Some(_) => "a rollout is open: machinectl rollout status",
+        None | Some(Some(Phase::Done | Phase::Aborted)) => "upgrade all nodes to the same version",
+        Some(_) => "a rollout has not finished; check it with: machinectl rollout status",
     };
     let mut differ = |what: &str, of: &dyn Fn(&VersionResponse) -> String| {
         let mut seen: Vec<String> = heard.iter().map(|(_, heard)| of(&heard.version)).collect();
@@ -281,11 +284,12 @@ fn of_cluster(outcomes: &[Outcome<Heard>]) -> Vec<Finding> {
     });
     if let Some((one, other)) = apart {
         let cause = format!(
-            "{one} and {other} have no member in common: two clusters began with the same secrets"
+            "{one} and {other} have no etcd member in common: two separate clusters were bootstrapped with the same secrets"
         );
         findings.push(Finding::new("(cluster)", "etcd", cause).next(command!(
-            "keep the one with your data; on each machine of the other: machinectl etcd leave --discard -n {}, \
-             which then joins",
+            "keep the cluster that has your data; on each machine of the other cluster run \
+             machinectl etcd leave --discard -n {}, and that machine then joins the remaining \
+             cluster",
             other
         )));
     }
@@ -307,7 +311,7 @@ fn report(findings: &[Finding], asked: usize, output: Output) -> Result<(), Fail
         "findings": entries.collect::<Vec<_>>(),
     });
     match (output.format, findings.is_empty()) {
-        (Format::Table, true) => files::print(&format!("{asked} nodes: all well\n"))?,
+        (Format::Table, true) => files::print(&format!("all {asked} nodes are healthy\n"))?,
         (Format::Table, false) => {
             let texts: String = findings.iter().map(Finding::to_string).collect();
             files::print(&name::told(texts))?;
@@ -316,8 +320,8 @@ fn report(findings: &[Finding], asked: usize, output: Output) -> Result<(), Fail
     }
     match findings.len() {
         0 => Ok(()),
-        1 => Err(Failure::failed("1 check failed")),
-        count => Err(Failure::failed(format!("{count} checks failed"))),
+        1 => Err(Failure::failed("1 health check failed")),
+        count => Err(Failure::failed(format!("{count} health checks failed"))),
     }
 }
 

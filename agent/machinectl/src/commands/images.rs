@@ -1,4 +1,4 @@
-//! `images`: what machines pull from registries.
+//! The `images` command, which lists the container images that machines pull from registries.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -15,14 +15,14 @@ use crate::documents;
 use crate::failure::Failure;
 use crate::{files, output};
 
-/// Lists the images of these machines, for whoever fills a registry of their own.
+/// Prints the container images that the given configs need, for mirroring to a private registry.
 pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
     let mut images = BTreeSet::new();
     for document in documents::read(&args.all(), args.secrets.as_deref())? {
         let config = &document.bundle.config;
         let secrets = match document.bundle.secrets {
             Some(secrets) => secrets,
-            // No image depends on them.
+            // The image list does not depend on the secrets, so throwaway secrets are enough.
             None => {
                 let text = generate::secrets(SystemTime::now()).map_err(told)?;
                 machine_config::read_secrets(text.expose().as_bytes())
@@ -47,7 +47,7 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
     }
     images.remove(EMBEDDED_IMAGE);
     if images.is_empty() {
-        crate::tell!("note: all of it is in the machines' own image: nothing is pulled");
+        crate::tell!("note: all container images are embedded in the OS image, so nothing is pulled from a registry");
     }
     let lines: Vec<_> = images.into_iter().collect();
     files::print(&match output.format {
@@ -56,7 +56,7 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
     })
 }
 
-/// Every `image` of a container, wherever it is.
+/// Adds the `image` of every container found at any depth of `value` to `images`.
 fn collect(value: &Value, images: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {

@@ -1,4 +1,7 @@
-//! `import …`. `folder` is what is there of the machine's cluster, `next` the command that is to be run after a refusal.
+//! The `import` subcommands, which convert a kubeadm or Talos config into a machine config.
+//!
+//! `folder` reads the cluster's existing configs from the output directory, and `retry` builds the
+//! corrected command to suggest after a failed import.
 
 mod folder;
 mod next;
@@ -21,7 +24,7 @@ use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, Access};
 
-/// Runs `import …`.
+/// Runs an `import` subcommand.
 pub(super) fn run(command: ImportCommand) -> Result<(), Failure> {
     match command {
         ImportCommand::Kubeadm(args) => one(&args, &KUBEADM),
@@ -29,7 +32,7 @@ pub(super) fn run(command: ImportCommand) -> Result<(), Failure> {
     }
 }
 
-/// Whose documents are read.
+/// A tool whose config can be imported: kubeadm or Talos.
 struct Tool {
     name: &'static str,
     documents: &'static str,
@@ -38,7 +41,7 @@ struct Tool {
 
 const KUBEADM: Tool = Tool {
     name: "kubeadm",
-    documents: "kubeadm's documents",
+    documents: "the kubeadm config",
     import: machine_import::kubeadm,
 };
 const TALOS: Tool = Tool {
@@ -47,13 +50,13 @@ const TALOS: Tool = Tool {
     import: machine_import::talos,
 };
 
-/// Makes the config of one machine.
+/// Imports the config of one machine and writes it to the output directory, or to standard output.
 fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
     let sources = sources(&args.files)?;
     if args.place.output.as_deref() == Some(Path::new("-")) {
         let Some(path) = &args.place.secrets else {
-            return Err(Failure::usage("the cluster's id comes from its secrets")
-                .next("add --secrets FILE; machinectl gen secrets makes them"));
+            return Err(Failure::usage("printing the config to standard output requires the cluster's secrets, because the cluster ID is derived from them")
+                .next("add --secrets FILE; create the file with machinectl gen secrets"));
         };
         let imported = imported(
             &sources,
@@ -65,7 +68,8 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
         list(&imported);
         return files::print(&imported.config);
     }
-    // What is wrong is told before anything is made.
+    // Import once with a placeholder cluster ID, to report problems before any secrets or files are
+    // created.
     let nobodys = || "00000000".to_owned();
     let folder = match &args.place.output {
         Some(folder) => folder.clone(),
@@ -79,13 +83,13 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
     let config = config(&first)?;
     let (hostname, role) = (config.hostname().as_str(), config.role());
     if hostname == "secrets" {
-        let message = "no machine can be called secrets: its config would replace secrets.yaml";
-        return Err(Failure::usage(message).next("say --hostname"));
+        let message = "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
+        return Err(Failure::usage(message).next("choose another name with --hostname"));
     }
     let path = folder.join(format!("{hostname}.yaml"));
     if !args.place.force && path.symlink_metadata().is_ok() {
-        return Err(Failure::usage(format!("{} exists already", path.display()))
-            .next("choose another folder with -o, or say --force to replace it"));
+        return Err(Failure::usage(format!("{} already exists", path.display()))
+            .next("choose another directory with -o, or pass --force to replace the file"));
     }
     if let Some(wanted) = wanted(args, &first.membership, &others) {
         let next = whole_command(args, tool, &[], &wanted);
@@ -98,7 +102,7 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
     let text = text.map(|_| make::write_secrets(&secrets));
     let config_text = imported.config.clone();
     let documents = make::with_secrets(config_text, &secrets, SystemTime::now()).map_err(told)?;
-    // What was left out may be why it does not fit.
+    // Print the skipped settings first: they may explain why a later check fails.
     list(&imported);
     for warning in machine_config::warnings(&config) {
         crate::tell!("warning: {warning}");
@@ -111,12 +115,12 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
         )];
         let again = whole_command(args, tool, &today, &next::Wanted::default());
         let force = if args.place.force { "" } else { " --force" };
-        crate::tell!("note: for a version that images hold: {again}{force}");
+        crate::tell!("note: to use a Kubernetes version that the OS images include: {again}{force}");
     }
     if text.is_none() && !added.is_empty() {
         let named = args.place.secrets.as_ref().unwrap_or(&kept);
         crate::tell!(
-            "note: {} of the ClusterSecrets came from the input, and {hostname} has them: write them into {} for other machines",
+            "note: {} in the ClusterSecrets came from the input and were added only to the config of {hostname}; add them to {} so that other machines get them too",
             added.join(" and "),
             named.display()
         );
@@ -129,7 +133,7 @@ fn one(args: &KubeadmArgs, tool: &Tool) -> Result<(), Failure> {
     if let Some(text) = &text {
         files::write_new(&kept, text.expose().as_bytes(), Access::Owner, false)?;
         crate::tell!(
-            "wrote {} (keep it safe: it is the whole cluster)",
+            "wrote {} (keep it safe: it gives full control of the cluster)",
             kept.display()
         );
     }
@@ -159,7 +163,8 @@ fn sources(files: &[PathBuf]) -> Result<Vec<Source>, Failure> {
     files.iter().map(read).collect()
 }
 
-/// The folder of the cluster, where nobody says another: also for a machine that lacks something.
+/// Returns the default output directory, named after the cluster. The name is available even if the
+/// import failed.
 fn named_after(tried: Result<Imported, Refused>) -> PathBuf {
     let membership = match tried {
         Ok(imported) => imported.membership,
@@ -168,7 +173,8 @@ fn named_after(tried: Result<Imported, Refused>) -> PathBuf {
     PathBuf::from(membership.cluster.as_deref().unwrap_or(next::UNNAMED))
 }
 
-/// What kubeadm leaves to others, and machines do unless they are told.
+/// Prints notes on the defaults chosen for the pod network and the API endpoint, which kubeadm
+/// leaves to other tools.
 fn decided(args: &KubeadmArgs, tool: &Tool, config: &MachineConfig) {
     if args.network_addon.is_none() && *config.network_addon() == NetworkAddon::Bridge {
         let ranges: Vec<_> = config
@@ -177,11 +183,11 @@ fn decided(args: &KubeadmArgs, tool: &Tool, config: &MachineConfig) {
             .map(ToString::to_string)
             .collect();
         crate::tell!(
-            "note: pod network: the built-in one, {}; say --network-addon none if you install Calico, Cilium or another",
+            "note: using the built-in pod network with subnet {}; pass --network-addon none if you install Calico, Cilium or another CNI plugin",
             ranges.join(",")
         );
     }
-    // Talos' files say themselves who holds an address.
+    // A Talos config specifies its own virtual IP, so the rest applies only to kubeadm.
     if tool.name != KUBEADM.name {
         return;
     }
@@ -194,16 +200,15 @@ fn decided(args: &KubeadmArgs, tool: &Tool, config: &MachineConfig) {
         && !config.control_planes().contains(&ip)
     {
         let turns = format!(
-            "--virtual-ip {ip}, and control planes hold it by turns, as with kube-vip or keepalived"
+            "--virtual-ip {ip}, so that the address fails over between the control planes, as with kube-vip or keepalived"
         );
         match own {
             Some(own) => crate::tell!(
-                "warning: the endpoint {ip} is not this machine's address, {own}: it has to be a load balancer's, or say {turns}"
+                "warning: the endpoint {ip} is not this machine's address ({own}): it must belong to a load balancer; otherwise pass {turns}"
             ),
-            // The documents do not say where the machine is.
+            // The input does not contain the machine's address.
             None => crate::tell!(
-                "note: the endpoint {ip} is taken for this machine's own address, or a load balancer's; if no machine has \
-                 it, say {turns}"
+                "note: the endpoint {ip} is assumed to be this machine's address or a load balancer's; if it is neither, pass {turns}"
             ),
         }
     }
@@ -213,8 +218,8 @@ fn words(args: &KubeadmArgs, cluster_id: String, others: &Folder) -> Result<Word
     let mut files = BTreeMap::new();
     for text in &args.brought {
         let Some((path, file)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--file {text} has no ="))
-                .next("write the path on the old machine, and where the file is now: PATH=FILE"));
+            return Err(Failure::usage(format!("--file {text} is not in the form PATH=FILE"))
+                .next("write PATH=FILE, where PATH is the path on the old machine and FILE is the local copy"));
         };
         files.insert(path.to_owned(), files::read_text(Path::new(file))?);
     }
@@ -246,7 +251,7 @@ fn imported(
     others: &Folder,
 ) -> Result<Imported, Failure> {
     let id = make::cluster_id(secrets);
-    let id = id.map_err(|error| Failure::failed(format!("read the machine CA: {error}")))?;
+    let id = id.map_err(|error| Failure::failed(format!("cannot read the machine CA: {error}")))?;
     read(sources, args, tool, id, others)
 }
 
@@ -258,7 +263,7 @@ fn read(
     others: &Folder,
 ) -> Result<Imported, Failure> {
     (tool.import)(sources, &words(args, cluster_id, others)?).map_err(|refused| {
-        // All that is missing is told at once.
+        // Report missing secrets together with the other problems.
         let wanted = wanted(args, &refused.membership, others);
         let count = refused.problems.len() + usize::from(wanted.is_some());
         let mut text = match count {
@@ -286,12 +291,13 @@ fn config(imported: &Imported) -> Result<MachineConfig, Failure> {
     Ok(bundle.config)
 }
 
-/// Tells what is not in the config, and what is in it otherwise than one might expect.
+/// Prints the input settings that were not imported, and notes on settings that were imported with
+/// a change.
 fn list(imported: &Imported) {
     match imported.left.len() {
         0 => {}
-        1 => crate::tell!("1 part has no counterpart and was left out:"),
-        count => crate::tell!("{count} parts have no counterpart and were left out:"),
+        1 => crate::tell!("1 setting has no equivalent and was not imported:"),
+        count => crate::tell!("{count} settings have no equivalent and were not imported:"),
     }
     for finding in &imported.left {
         crate::tell!("  {finding}");

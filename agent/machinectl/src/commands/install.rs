@@ -1,4 +1,5 @@
-//! `install`.
+//! The `install` command, which installs the OS to the disks of machines booted from an installer
+//! image, or lists their disks.
 
 mod consoles;
 
@@ -27,7 +28,8 @@ struct Installed {
     result: &'static str,
 }
 
-/// Installs machines, all at once: none of them runs anything yet.
+/// Installs all selected machines in parallel, which is safe because none of them runs workloads
+/// yet.
 pub(super) async fn run(common: &Common, args: InstallArgs) -> Result<(), Failure> {
     let disk = args.disk.as_deref().map(selector).transpose()?;
     let documents = documents::read(&args.files, args.secrets.as_deref())?;
@@ -64,7 +66,7 @@ pub(super) async fn run(common: &Common, args: InstallArgs) -> Result<(), Failur
     fleet::conclude(outcomes)
 }
 
-/// Each machine by what its console says.
+/// Installs each machine using the address and enrollment code found in its console log.
 async fn by_consoles(
     common: &Common,
     args: &InstallArgs,
@@ -74,8 +76,8 @@ async fn by_consoles(
 ) -> Result<Vec<Outcome<Installed>>, Failure> {
     if !common.node.is_empty() {
         return Err(
-            Failure::usage("--consoles says where each machine is, and so does -n")
-                .next("leave one of them out: with -n a machine's code is said by --code"),
+            Failure::usage("--consoles and -n cannot be combined: both specify the machines' addresses")
+                .next("use either --consoles, or -n with the machine's enrollment code in --code"),
         );
     }
     let session = Session::open(common).ok();
@@ -90,7 +92,7 @@ async fn by_consoles(
     let outcomes = fleet::ask(targets, |target| async move {
         let found = waiting.iter().find(|(other, ..)| *other == target);
         let Some((_, code, document)) = found else {
-            return Err(Failure::failed(format!("{target}: it has no document")));
+            return Err(Failure::failed(format!("{target}: no config was given for this machine")));
         };
         let link = enrol::proven(&target, code, limits).await?;
         one(session, &link, Some(document), disk.clone(), args).await
@@ -105,7 +107,7 @@ async fn with_code(
     disk: &Option<DiskSelector>,
     code: &str,
 ) -> Result<Outcome<Installed>, Failure> {
-    // No identity is needed for a code, so no context either.
+    // An enrollment code needs no client certificate, so a context is optional.
     let session = Session::open(common);
     let known = session
         .as_ref()
@@ -113,7 +115,7 @@ async fn with_code(
     let target = target::choose_one(&common.node, known, "install --code CODE")?;
     if documents.len() > 1 {
         return Err(Failure::usage(
-            "one code is for one machine, so for one document",
+            "an enrollment code is valid for one machine, so --code accepts only one config file",
         ));
     }
     let document = documents.pop();
@@ -142,8 +144,8 @@ async fn one(
 ) -> Result<Installed, Failure> {
     let target = link.target();
     if link.is_configured() {
-        return Err(Failure::failed(format!("{target} has a config already"))
-            .next("start it from a medium to install it anew"));
+        return Err(Failure::failed(format!("{target} already has a config"))
+            .next("to reinstall the machine, boot it from an installer image"));
     }
     let request = InstallRequest {
         document: document.map_or_else(Vec::new, |d| d.stream.expose().as_bytes().to_vec()),
@@ -172,7 +174,7 @@ async fn one(
             } else if !answer.step.is_empty() {
                 percent = answer.percent;
                 progress.tell("install", &format!("{percent} %, {}", answer.step));
-                // It goes down now, and the connection with it.
+                // The machine reboots now, which drops the connection.
                 if percent == 100 {
                     break;
                 }
@@ -189,9 +191,9 @@ async fn one(
         Some(_) if args.dry_run => "nothing was written (dry run)",
         Some(_) if percent < 100 => {
             return Err(Failure::unreachable(format!(
-                "{target}: the connection ended at {percent} %"
+                "{target}: the connection was lost at {percent} % of the install"
             ))
-            .next("look at its console, then the same command again: it goes on where it is"));
+            .next("check the machine's console, then run the same command again to resume"));
         }
         Some(_) => "installed, restarts from its disk",
     };
@@ -209,12 +211,12 @@ async fn one(
 fn too_long(target: &Target, timeout: Duration) -> Failure {
     let waited = crate::time::span(timeout);
     Failure::unreachable(format!(
-        "{target}: the install has not ended after {waited}"
+        "{target}: the install did not finish within {waited}"
     ))
-    .next("it goes on: the same command again shows how far it is")
+    .next("the install continues on the machine; run the same command again to see its progress")
 }
 
-/// `/dev/…`, or `serial=…,size=…`.
+/// Parses `--disk`, which is a device path (`/dev/…`) or a list of properties (`serial=…,size=…`).
 fn selector(text: &str) -> Result<DiskSelector, Failure> {
     let mut disk = DiskSelector::default();
     if text.starts_with("/dev/") {
@@ -222,8 +224,8 @@ fn selector(text: &str) -> Result<DiskSelector, Failure> {
         return Ok(disk);
     }
     let usage = || {
-        Failure::usage(format!("--disk {text} names no disk"))
-            .next("say a device, or serial=, wwn=, model=, size= or path=, separated by commas")
+        Failure::usage(format!("--disk {text} is not a valid disk selector"))
+            .next("specify a device path, or a comma-separated list of serial=, wwn=, model=, size= or path=")
     };
     for part in text.split(',') {
         let (key, value) = part.split_once('=').ok_or_else(usage)?;
@@ -246,7 +248,7 @@ fn selector(text: &str) -> Result<DiskSelector, Failure> {
 fn described(plan: &InstallPlan) -> String {
     let disk = plan.disks.iter().find(|disk| disk.device == plan.device);
     disk.map_or_else(
-        || format!("{}; under way already", plan.device),
+        || format!("{}; install already in progress", plan.device),
         |disk| {
             format!(
                 "{} {}, {}, {}: {}",
@@ -278,7 +280,7 @@ fn show(args: &InstallArgs, outcomes: &[Outcome<Installed>]) -> Result<(), Failu
             let rows = fleet::good(outcomes).flat_map(|(node, done)| {
                 done.plan.disks.iter().map(move |disk| {
                     let here = if disk.device == done.plan.device {
-                        "installed here"
+                        "install target"
                     } else {
                         ""
                     };

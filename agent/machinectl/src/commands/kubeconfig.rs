@@ -1,4 +1,4 @@
-//! `kubeconfig`.
+//! The `kubeconfig` command, which fetches an admin kubeconfig from a control plane.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use crate::files::{self, Access};
 use crate::kubeconfig::{self, Merge};
 use crate::session::Session;
 
-/// Gets an administrator's kubeconfig and merges it.
+/// Fetches an admin kubeconfig and merges it into the local kubeconfig file, or prints it.
 pub(super) async fn run(common: &Common, args: KubeconfigArgs) -> Result<(), Failure> {
     let session = Session::open(common)?;
     let fetched = fetch(&session, &args).await?;
@@ -37,11 +37,11 @@ pub(super) async fn run(common: &Common, args: KubeconfigArgs) -> Result<(), Fai
         ..failure
     })?;
     files::write(&path, merged.text.as_bytes(), Access::Owner)?;
-    crate::tell!("context {} is in {}", merged.context, path.display());
+    crate::tell!("wrote kubeconfig context {} to {}", merged.context, path.display());
     Ok(())
 }
 
-/// Any control plane machine will do; the first that answers is taken.
+/// Requests a kubeconfig from each target in turn and returns the first that is issued.
 async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failure> {
     let seconds = args.lifetime.map_or(0, |lifetime| lifetime.as_secs());
     let request = KubeconfigRequest {
@@ -59,10 +59,11 @@ async fn fetch(session: &Session, args: &KubeconfigArgs) -> Result<String, Failu
             Err(failure) => first = first.or(Some(failure)),
         }
     }
-    Err(first.unwrap_or_else(|| Failure::usage("no node")))
+    Err(first.unwrap_or_else(|| Failure::usage("no target machine is selected")))
 }
 
-/// Where kubectl would write: the first file of `KUBECONFIG`, else the one below the home folder.
+/// Returns the file that kubectl would write to: the first entry of `KUBECONFIG`, or else
+/// `~/.kube/config`.
 fn default_path() -> Result<PathBuf, Failure> {
     let listed = std::env::var_os("KUBECONFIG");
     let first = listed

@@ -1,4 +1,4 @@
-//! `logs` and `dmesg`.
+//! The `logs` and `dmesg` commands, which stream a machine's journal and kernel log.
 
 use jiff::Timestamp;
 use machined_proto::v1::{DmesgRequest, LogLine, LogsRequest};
@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::streams;
 use crate::time;
 
-/// Shows a unit's log.
+/// Prints the journal of one systemd unit, or of all units.
 pub(super) async fn run(common: &Common, args: LogsArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let since = args
@@ -49,7 +49,7 @@ pub(super) async fn run(common: &Common, args: LogsArgs) -> Result<(), Failure> 
     .await
 }
 
-/// Shows the kernel's log.
+/// Prints the kernel log.
 pub(super) async fn dmesg(common: &Common, follow: bool, raw: bool) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     streams::show(
@@ -76,7 +76,7 @@ pub(super) fn text(node: Option<&str>, line: &LogLine, with_unit: bool) -> Strin
     } else {
         String::new()
     };
-    // A log may hold anything, and must not drive the terminal it is shown on.
+    // Replace control characters, so that log content cannot send escape sequences to the terminal.
     let message: String = line
         .message
         .chars()

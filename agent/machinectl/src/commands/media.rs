@@ -1,4 +1,5 @@
-//! `media`: a medium with an operator's words on it.
+//! The `media` command, which copies an installer image and embeds machine configs, enrollment
+//! credentials and reinstall options in the copy.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -14,10 +15,10 @@ use crate::files::{self, NewFile};
 use crate::identity;
 use crate::time;
 
-/// Read and written at once.
+/// How many bytes of the image are read or written at a time.
 const PIECE: usize = 4 << 20;
 
-/// Writes it.
+/// Writes the customized installer image.
 pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     let mut medium = Medium {
         renew: args.renew,
@@ -43,22 +44,22 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
         .count()
         > 1
     {
-        return Err(Failure::usage("two configs are for any machine")
-            .next("say which machine each is for: --machine FILE=SERIAL"));
+        return Err(Failure::usage("more than one config is not assigned to a specific machine")
+            .next("specify which machine each config is for: --machine FILE=SERIAL"));
     }
     for name in medium.machines.iter().filter_map(|one| one.machine.clone()) {
         if medium.document(std::slice::from_ref(&name)).is_err() {
             return Err(Failure::usage(format!(
-                "two configs are for the machine {name}"
+                "more than one config is assigned to machine {name}"
             )));
         }
     }
     let text = medium.to_text().ok_or_else(|| {
         let most = PLACE >> 20;
-        Failure::usage(format!("a medium has room for {most} MiB of configs"))
-            .next("make a medium for each rack")
+        Failure::usage(format!("the configs are too large: an installer image holds at most {most} MiB of configs"))
+            .next("split the configs across several installer images, for example one per rack")
     })?;
-    // An image's own folder has it, too.
+    // The argument may also be an image build directory, which contains the ISO.
     let source = if args.image.is_dir() {
         args.image.join("media/medium.iso")
     } else {
@@ -69,12 +70,13 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
     let secret = args.secrets.is_some() || !args.machines.is_empty();
     if marker == MARKERS[1] && secret && !args.closed_network {
         return Err(Failure::refused(format!(
-            "{} is for PXE and HTTP boot: boot servers give it to everybody who asks, pods too, and with it the keys that are to be on it",
+            "refusing to embed keys in {}: it is a PXE and HTTP boot image, and boot servers serve it to any client, including pods",
             source.display()
         ))
         .next(
-            "serve it as it is, and install machines by what their consoles say: machinectl install --consoles DIR; where only machines \
-             that may have the keys reach the boot server: --closed-network",
+            "serve the image unmodified and install using the machines' console logs: machinectl \
+             install --consoles DIR; if only machines that may have the keys can reach the boot \
+             server, pass --closed-network",
         ));
     }
     let mut written = marker.as_bytes().to_vec();
@@ -93,46 +95,47 @@ pub(super) fn run(args: &MediaArgs) -> Result<(), Failure> {
             _ => "any other",
         };
         crate::tell!(
-            "{any} machine that starts from it becomes {name}: for several say which, --machine FILE=SERIAL"
+            "{any} machine that boots from this image becomes {name}; to target specific machines, use --machine FILE=SERIAL"
         );
     }
     if args.renew {
         crate::tell!(
-            "it renews each installed machine that starts from it and has an earlier version: start one control plane at a time"
+            "this image reinstalls any machine that boots from it and has an older version installed: boot one control plane at a time"
         );
     }
     if args.downgrade {
-        crate::tell!("it also replaces later versions: remove it from each machine afterwards");
+        crate::tell!("this image also replaces newer versions: remove it from each machine afterwards");
     }
     if secret {
-        crate::tell!("it holds secrets: keep it as safe as secrets.yaml");
+        crate::tell!("this image contains secrets: keep it as safe as secrets.yaml");
     }
     if args.secrets.is_some() {
         let end = Timestamp::now()
             .checked_add(args.ttl)
             .map_or(0, |end| end.as_millisecond());
         let end = time::shown(end);
-        crate::tell!("machines that start from it are enrolled without a code until {end}");
+        crate::tell!("machines that boot from this image can be enrolled without a code until {end}");
     }
     if marker == MARKERS[1] {
         crate::tell!(
-            "where machines ask for signatures, sign it now: sbsign --key KEY --cert CERTIFICATE {}",
+            "if the machines use Secure Boot, sign the image now: sbsign --key KEY --cert CERTIFICATE {}",
             args.output.display()
         );
     }
     Ok(())
 }
 
-/// `FILE` or `FILE=MACHINE`, and who the machine will be.
+/// Parses a `--machine` value (`FILE` or `FILE=MACHINE`) and reads the config. Also returns the
+/// config's hostname.
 fn machine(text: &str) -> Result<(MediumDocument, String), Failure> {
     let (file, machine) = match text.rsplit_once('=') {
-        Some((_, "")) => return Err(Failure::usage(format!("--machine {text} names no machine"))),
+        Some((_, "")) => return Err(Failure::usage(format!("--machine {text} has no machine identifier after the ="))),
         Some((_, machine)) if is_nobodys(machine) => {
             return Err(Failure::usage(format!(
-                "--machine {text}: many boards say {:?} where others have a serial number or UUID",
+                "--machine {text}: {:?} is a placeholder that many mainboards report instead of a real serial number or UUID",
                 machine.trim()
             ))
-            .next("name the machine by the hardware address of one of its cards"));
+            .next("identify the machine by the MAC address of one of its NICs"));
         }
         Some((_, machine)) if machine_config::medium::is_malformed_mac(machine) => {
             return Err(Failure::usage(format!(
@@ -144,11 +147,11 @@ fn machine(text: &str) -> Result<(MediumDocument, String), Failure> {
         None => (text, None),
     };
     let mut read = documents::read(&[PathBuf::from(file)], None)?;
-    let document = read.pop().ok_or_else(|| Failure::failed("no document"))?;
+    let document = read.pop().ok_or_else(|| Failure::failed("the --machine file contains no config"))?;
     if document.bundle.secrets.is_none() {
         return Err(
-            Failure::refused(format!("{file}: it has no ClusterSecrets document"))
-                .next("take the file that gen config made"),
+            Failure::refused(format!("{file} contains no ClusterSecrets document"))
+                .next("use a config file generated by `gen config`"),
         );
     }
     let name = document.bundle.config.hostname().to_string();
@@ -161,15 +164,17 @@ fn open(path: &Path) -> Result<File, Failure> {
 }
 
 fn unread(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::usage(format!("read {}: {}", path.display(), files::plain(error)))
+    Failure::usage(format!("cannot read {}: {}", path.display(), files::plain(error)))
 }
 
-/// Where an operator's words go, and how they begin. A disk has two such places; the one in its kernel image may be signed.
+/// Returns the offset and marker of the image's area for embedded settings. A disk image has two
+/// such areas; the first marker is preferred, because the area inside the kernel image may be
+/// signed.
 fn place(image: &mut File, path: &Path) -> Result<(u64, &'static str), Failure> {
     let mut found = [None; 2];
     let mut before = Vec::new();
     each(image, path, |from, piece| {
-        // A marker may lie over two pieces.
+        // A marker may span two chunks.
         let start = from - before.len() as u64;
         let window = [before.as_slice(), piece].concat();
         for (marker, found) in MARKERS.iter().zip(&mut found) {
@@ -182,17 +187,19 @@ fn place(image: &mut File, path: &Path) -> Result<(u64, &'static str), Failure> 
     let mut found = found.into_iter().zip(MARKERS);
     let found = found.find_map(|(at, marker)| Some((at?, marker)));
     found.ok_or_else(|| {
-        Failure::usage(format!("{} is no medium of this version", path.display()))
-            .next("take medium.iso or medium.efi, as .ci/just media makes them")
+        Failure::usage(format!("{} is not an installer image that this version supports", path.display()))
+            .next("use the medium.iso or medium.efi built by .ci/just media")
     })
 }
 
-/// The marker is of one word that kernels and programs have no other use for.
+/// Finds a marker in `window`. A plain search is enough, because the marker occurs in no kernel or
+/// binary.
 fn find(window: &[u8], marker: &[u8]) -> Option<usize> {
     memchr::memmem::find(window, marker)
 }
 
-/// All of a file, piece by piece, while it is wanted.
+/// Calls `work` with the offset and content of each chunk of the file, until `work` returns
+/// `false`.
 fn each(
     image: &mut File,
     path: &Path,
@@ -211,7 +218,8 @@ fn each(
     }
 }
 
-/// Puts `over`, which begins at `at`, onto the part of a file that begins at `from`.
+/// Overwrites the part of `chunk` (at file offset `from`) that overlaps `patch` (at file offset
+/// `at`).
 fn overlay(piece: &mut [u8], from: u64, over: &[u8], at: u64) {
     let end = from + piece.len() as u64;
     let (first, last) = (from.max(at), end.min(at + over.len() as u64));

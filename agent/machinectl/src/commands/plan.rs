@@ -1,4 +1,5 @@
-//! `plan`: the intermediates of the last look.
+//! The `plan` command, which shows the observed state, desired state or plan of a machine's last
+//! reconcile pass.
 
 use machined_proto::v1::{InspectRequest, Intermediate};
 use serde_json::{Map, Value, json};
@@ -10,7 +11,7 @@ use crate::fleet;
 use crate::output;
 use crate::session::Session;
 
-/// Shows one intermediate of every machine meant.
+/// Prints the plan, desired state or observed state of each selected machine.
 pub(super) async fn run(common: &Common, args: PlanArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let what = match args.what {
@@ -27,7 +28,7 @@ pub(super) async fn run(common: &Common, args: PlanArgs) -> Result<(), Failure> 
             .json;
         serde_json::from_str::<Value>(&json).map_err(|error| {
             Failure::failed(format!(
-                "{}: its answer is no JSON: {error}",
+                "{}: the machine's response is not valid JSON: {error}",
                 target.label()
             ))
         })
@@ -44,7 +45,7 @@ pub(super) async fn run(common: &Common, args: PlanArgs) -> Result<(), Failure> 
     fleet::conclude(outcomes)
 }
 
-/// What is not settled.
+/// Formats the stages of a plan that are not settled, for table output.
 fn for_people(node: &str, plan: &Value) -> Result<String, Failure> {
     let stages = plan["stages"].as_array().into_iter().flatten();
     let open = stages.filter(|stage| stage[1]["verdict"] != "settled");

@@ -1,4 +1,4 @@
-//! `reboot`, `shutdown` and `cancel`.
+//! The `reboot`, `shutdown` and `cancel` commands.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -22,7 +22,8 @@ const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 const HEADER: [&str; 3] = ["NODE", "RESULT", "DETAIL"];
 
-/// Reboots the named machines: several of them one after the other, each well again before the next.
+/// Reboots the named machines. Unless forced, several machines reboot one at a time, and each must
+/// be healthy again before the next starts.
 pub(super) async fn reboot(common: &Common, args: RebootArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.named_targets("reboot")?;
@@ -37,7 +38,7 @@ pub(super) async fn reboot(common: &Common, args: RebootArgs) -> Result<(), Fail
         });
         return report(asked.await, "reboots");
     }
-    // Whether the last one that was asked has begun to go down.
+    // Whether the machine being rebooted has started to go down.
     let down = Cell::new(false);
     let done = fleet::one_by_one(targets, |target| {
         let down = &down;
@@ -50,7 +51,7 @@ pub(super) async fn reboot(common: &Common, args: RebootArgs) -> Result<(), Fail
     conclude(session, args, done.await, down.get())
 }
 
-/// Gives the order, and tells in which boot the machine was.
+/// Requests a reboot and returns the ID of the machine's current boot.
 async fn ordered(session: &Session, target: &Target, args: PowerArgs) -> Result<String, Failure> {
     let link = session.connect(target).await?;
     let boot = wait::boot(&link).await?;
@@ -87,29 +88,30 @@ fn conclude(
         let (result, detail) = match &outcome.result {
             Ok(took) => (
                 "rebooted",
-                format!("well again after {}", time::span(*took)),
+                format!("healthy again after {}", time::span(*took)),
             ),
-            Err(failure) if down => ("not well", first_line(failure)),
+            Err(failure) if down => ("not healthy", first_line(failure)),
             Err(failure) => ("not rebooted", first_line(failure)),
         };
         vec![outcome.target.label().to_owned(), result.to_owned(), detail]
     };
-    let left = |target: &Target| vec![target.label().to_owned(), "not begun".into(), String::new()];
+    let left = |target: &Target| vec![target.label().to_owned(), "not started".into(), String::new()];
     let rows = done.outcomes.iter().map(row);
     files::print(&table(&HEADER, rows.chain(done.left.iter().map(left))))?;
-    // One that goes down already is not told so again.
+    // Leave a machine that already went down out of the suggested command, so that it is not
+    // rebooted twice.
     let failed = done.outcomes.iter().filter(|o| o.result.is_err() && !down);
     let again: Vec<_> = failed.map(|o| &o.target).chain(&done.left).collect();
     let next = (!again.is_empty()).then(|| {
         let nodes: Vec<_> = again.iter().map(|target| session.said(target)).collect();
         let command =
             command!("machinectl reboot -n {}", nodes.join(",")) + &args.power.drain.as_flags();
-        format!("when it is well, go on: {command}")
+        format!("when the machine is healthy, continue with: {command}")
     });
     done.conclude(next)
 }
 
-/// Shuts the named machines down.
+/// Shuts down the named machines.
 pub(super) async fn shutdown(common: &Common, args: ShutdownArgs) -> Result<(), Failure> {
     let (session, power) = (&Session::open(common)?, args.power);
     let targets = session.named_targets("shutdown")?;
@@ -129,10 +131,10 @@ pub(super) async fn shutdown(common: &Common, args: ShutdownArgs) -> Result<(), 
             .await
             .map(drop)
     });
-    report(outcomes.await, "shuts down")
+    report(outcomes.await, "shutting down")
 }
 
-/// Calls the open order of the named machines off.
+/// Cancels the pending operation on each of the named machines.
 pub(super) async fn cancel(common: &Common, order: String) -> Result<(), Failure> {
     let (session, request) = (&Session::open(common)?, &CancelOrderRequest { order });
     let outcomes = fleet::ask(session.named_targets("cancel")?, |target| async move {
@@ -141,7 +143,7 @@ pub(super) async fn cancel(common: &Common, order: String) -> Result<(), Failure
             .await
             .map(drop)
     });
-    report(outcomes.await, "called off")
+    report(outcomes.await, "operation canceled")
 }
 
 fn report(outcomes: Vec<Outcome<()>>, does: &str) -> Result<(), Failure> {

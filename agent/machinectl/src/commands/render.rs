@@ -1,4 +1,5 @@
-//! `render`: every file that a machine would write, and every object that it would put into the cluster.
+//! The `render` command, which shows the files that a machine would write for a config, and the
+//! Kubernetes objects that it would apply.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,16 +19,18 @@ use crate::documents::{self, Document};
 use crate::failure::Failure;
 use crate::files::{self, Access};
 
-/// An address of the range for documentation: nobody has it.
+/// Stands in for a machine's unknown address. It is from the range reserved for documentation, so
+/// no real machine has it.
 pub(super) const NOBODYS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
-/// What the cluster's objects are called, beside the machine's folders.
+/// The name of the output file for the Kubernetes objects, next to the machine's rendered
+/// directories.
 const OBJECTS: &str = "objects.yaml";
 
-/// Stands for the interface that has the machine's address.
+/// Stands in for the network interface that has the machine's address.
 const NOBODYS_INTERFACE: &str = "eth0";
 
-/// Renders documents.
+/// Renders each given config to standard output or to a directory.
 pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
     let documents = documents::read(&args.documents.all(), args.documents.secrets.as_deref())?;
     let mut names = BTreeSet::new();
@@ -35,9 +38,9 @@ pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
         .iter()
         .find(|document| !names.insert(document.hostname()));
     if let Some(twice) = twice.filter(|_| args.output.is_some()) {
-        let message = format!("two of the machines are called {}", twice.hostname());
+        let message = format!("more than one config has the hostname {}", twice.hostname());
         return Err(Failure::usage(message)
-            .next("render them one after the other, each into its own folder"));
+            .next("render the configs separately, each into its own directory"));
     }
     for document in documents {
         let desired = desired(args, &document)?;
@@ -55,8 +58,8 @@ pub(super) fn run(args: &RenderArgs) -> Result<(), Failure> {
 fn desired(args: &RenderArgs, document: &Document) -> Result<Desired, Failure> {
     let config = &document.bundle.config;
     let secrets = document.bundle.secrets.as_ref().ok_or_else(|| {
-        Failure::usage(format!("{}: it holds no secrets", document.path.display()))
-            .next("name the cluster's secrets: --secrets FILE")
+        Failure::usage(format!("{} contains no cluster secrets", document.path.display()))
+            .next("specify the cluster's secrets with --secrets FILE")
     })?;
     let address = node_ip(args, config);
     let facts = HostFacts {
@@ -66,7 +69,8 @@ fn desired(args: &RenderArgs, document: &Document) -> Result<Desired, Failure> {
     Ok(Desired::new(config, secrets, &facts, None, None))
 }
 
-/// As one manifest, in the order in which they are applied; empty where the machine applies none.
+/// Formats the Kubernetes objects as one YAML manifest, in the order in which they are applied.
+/// Returns an empty string if there are no objects.
 fn objects(args: &RenderArgs, objects: &[Value]) -> String {
     let shown = objects.iter().map(|object| {
         let mut object = object.clone();
@@ -93,18 +97,18 @@ fn node_ip(args: &RenderArgs, config: &MachineConfig) -> IpAddr {
         .iter()
         .all(|one| !one.dhcp && !one.addresses.is_empty());
     let how = if fixed && !interfaces.is_empty() {
-        "chooses one of its addresses for the node"
+        "chooses its node IP from its addresses"
     } else {
-        "learns its address"
+        "learns its IP address"
     };
     crate::tell!(
-        "note: {} {how} when it runs; {NOBODYS} stands for it (--node-ip)",
+        "note: {} {how} at runtime; using {NOBODYS} as a placeholder (override with --node-ip)",
         config.hostname()
     );
     NOBODYS
 }
 
-/// The node's address where the config leaves no choice.
+/// Returns the node IP if the config's static addresses determine it unambiguously.
 fn written(config: &MachineConfig) -> Option<IpAddr> {
     let interfaces = &config.network().interfaces;
     let all = interfaces.iter().flat_map(|one| &one.addresses);
@@ -161,7 +165,7 @@ fn write(
         let path = folder.join(file.path.trim_start_matches('/'));
         files::write(&path, text(args, file).as_bytes(), access)?;
     }
-    crate::tell!("wrote {} files below {}", files.len(), folder.display());
+    crate::tell!("wrote {} files under {}", files.len(), folder.display());
     let manifest = folder.join(OBJECTS);
     if !objects.is_empty() {
         files::write(&manifest, objects.as_bytes(), Access::Owner)?;
@@ -180,7 +184,7 @@ fn write(
     );
     if let Some(first) = more.first() {
         crate::tell!(
-            "warning: {} more there are not of this config, {} first: remove the folder before rendering anew",
+            "warning: the output directory has {} other files that this config did not produce, such as {}; delete the directory before rendering again",
             more.len(),
             first.display()
         );
@@ -188,7 +192,7 @@ fn write(
     Ok(())
 }
 
-/// Files of a folder that are not known, at any depth.
+/// Recursively collects the files under `folder` for which `known` returns `false`.
 fn others(folder: &Path, known: &impl Fn(&Path) -> bool, found: &mut Vec<PathBuf>) {
     let mut entries: Vec<_> = std::fs::read_dir(folder)
         .into_iter()

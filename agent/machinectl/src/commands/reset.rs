@@ -1,4 +1,4 @@
-//! `reset`: all machines are asked before the first is ordered.
+//! The `reset` command. It runs the preflight checks on all machines before it resets the first.
 
 use std::io::IsTerminal;
 
@@ -19,7 +19,7 @@ use crate::{command, name, output};
 /// The default time for a machine to leave etcd and go down, after its drain.
 const RESET_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20 * 60);
 
-/// Resets the named machines, one after the other.
+/// Resets the named machines, one at a time.
 pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure> {
     let request = &request(&args)?;
     let session = &Session::open(common)?;
@@ -67,7 +67,7 @@ pub(super) async fn run(common: &Common, args: ResetArgs) -> Result<(), Failure>
         if !answer.node.is_empty() {
             progress.tell("node", &delete_node(session, all, &target, answer).await);
         }
-        progress.tell("reset", "it has gone down; it wipes its disks as it starts, and waits for a config then: see its console");
+        progress.tell("reset", "the machine has gone down; it wipes its disks on the next boot and then waits for a config (see its console)");
         Ok(())
     });
     done.await.conclude(None)
@@ -80,8 +80,8 @@ fn request(args: &ResetArgs) -> Result<ResetRequest, Failure> {
         (_, true, true) => ResetScope::Etcd,
         (_, true, false) => ResetScope::State,
         (_, false, _) => {
-            return Err(Failure::usage("a reset always wipes the state")
-                .next("--wipe state,etcd; for etcd's data alone: machinectl etcd leave"));
+            return Err(Failure::usage("--wipe must include `state`: a reset always wipes the state partition")
+                .next("use --wipe state,etcd; to remove only the etcd data: machinectl etcd leave"));
         }
     };
     Ok(ResetRequest {
@@ -119,7 +119,7 @@ fn unrefused(target: &Target, answer: ResetResponse) -> Result<ResetResponse, Fa
         Ok(answer)
     } else {
         Err(Failure::failed(format!(
-            "{target}: the reset is refused:\n  {}",
+            "{target} refused the reset:\n  {}",
             answer.refused.join("\n  ")
         )))
     }
@@ -142,8 +142,8 @@ fn listed(asked: &[Outcome<ResetResponse>]) -> String {
 fn confirm(targets: &[Target]) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(
-            Failure::usage("a reset cannot be undone, and there is no terminal to ask on")
-                .next("the same command with --yes"),
+            Failure::usage("a reset cannot be undone and needs confirmation, but standard input is not a terminal")
+                .next("run the same command with --yes"),
         );
     }
     let names = targets
@@ -151,17 +151,18 @@ fn confirm(targets: &[Target]) -> Result<(), Failure> {
         .map(Target::label)
         .collect::<Vec<_>>()
         .join(",");
-    crate::tell!("This cannot be undone. To go on, type {names}");
+    crate::tell!("This cannot be undone. To continue, type {names}");
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
     if read.is_ok() && line.trim() == names {
         Ok(())
     } else {
-        Err(Failure::failed("not confirmed: nothing was changed"))
+        Err(Failure::failed("the reset was not confirmed; nothing was changed"))
     }
 }
 
-/// Has one of the context's control planes delete it, and says what came of that.
+/// Deletes the reset machine's Node object through one of the context's control planes, and returns
+/// the result as a message.
 async fn delete_node(
     session: &Session,
     all: &[Target],
@@ -186,7 +187,7 @@ async fn delete_node(
             .await?;
         Ok((status.role == machine_config::Role::ControlPlane.as_str()).then_some(link))
     });
-    let mut why = "no control plane of the context answers".to_owned();
+    let mut why = "no control plane in the context is reachable".to_owned();
     for link in found
         .await
         .into_iter()
@@ -204,7 +205,7 @@ async fn delete_node(
         }
     }
     format!(
-        "{why}; if the cluster lives on: {}",
+        "{why}; if the cluster still exists, delete the node with: {}",
         command!("kubectl delete node {} --ignore-not-found", request.name)
     )
 }

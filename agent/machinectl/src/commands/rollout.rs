@@ -1,4 +1,5 @@
-//! `rollout …`: one control plane is told, and the cluster does the rest.
+//! The `rollout` subcommands. Each sends a request to one control plane; the cluster then carries
+//! out the upgrade without the CLI.
 
 pub(crate) mod shown;
 
@@ -26,7 +27,7 @@ use crate::{files, output, time};
 
 const POLL: Duration = Duration::from_secs(2);
 
-/// Starts, shows and steers a cluster's rollout.
+/// Runs a `rollout` subcommand: start, status, pause, resume or abort.
 pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), Failure> {
     let mut cluster = Cluster::new(common)?;
     let (rollout, follow, format) = match command {
@@ -39,7 +40,7 @@ pub(super) async fn run(common: &Common, command: RolloutCommand) -> Result<(), 
             (rollout, args.follow, Format::Table)
         }
         RolloutCommand::Status { output, follow } => match cluster.last().await {
-            // Its control planes may be restarting.
+            // Keep waiting: the control planes may be rebooting.
             Err(failure) if follow.wait && failure.kind == Kind::Unreachable => {
                 (Rollout::default(), follow, output.format)
             }
@@ -105,10 +106,11 @@ async fn warn_about_pods(session: &Session, rollout: &Rollout) {
     super::drain::warn_about_pods(session, targets, max_grace_seconds).await;
 }
 
-/// The machines meant, of which any control plane will do.
+/// Sends rollout requests to any reachable control plane among the selected machines.
 struct Cluster {
     session: Session,
-    /// Who has answered last comes first; other roles are dropped.
+    /// The machines to try, with the last one that responded first. Machines that turn out not to
+    /// be control planes are removed.
     targets: Vec<Target>,
 }
 
@@ -121,7 +123,7 @@ impl Cluster {
         })
     }
 
-    /// Of the first control plane that is there, and has an API server.
+    /// Runs `call` on the first control plane that is reachable and has a working API server.
     async fn ask<T>(
         &mut self,
         call: impl AsyncFn(&Link) -> Result<T, Failure>,
@@ -151,8 +153,8 @@ impl Cluster {
             }
         }
         Err(first.unwrap_or_else(|| {
-            Failure::usage("none of these machines is a control plane")
-                .next("name one with -n: a rollout is for its whole cluster")
+            Failure::usage("none of the selected machines is a control plane")
+                .next("select a control plane with -n; the rollout applies to its whole cluster")
         }))
     }
 
@@ -164,10 +166,10 @@ impl Cluster {
         .await
     }
 
-    /// Until it is over or needs a person.
+    /// Polls the rollout and prints its progress until it ends or needs manual action.
     async fn follow(&mut self, mut rollout: Rollout, follow: Follow) -> Result<Rollout, Failure> {
         let mut progress = Progress::new("rollout");
-        // What was so before is in the table at the end.
+        // Do not print states that were reached earlier; the final table shows them.
         for one in rollout
             .machines
             .iter()
@@ -186,7 +188,7 @@ impl Cluster {
                 match self.last().await {
                     Ok(now) => rollout = now,
                     Err(failure) if failure.kind == Kind::Unreachable => {
-                        progress.tell("state", "no control plane answers");
+                        progress.tell("state", "no control plane is reachable");
                         continue;
                     }
                     Err(failure) => return Err(failure),
@@ -216,16 +218,16 @@ impl Cluster {
             .await
             .unwrap_or_else(|_| {
                 let message = format!(
-                    "the rollout has not ended within {}",
+                    "the rollout did not finish within {}",
                     time::span(follow.timeout)
                 );
-                Err(Failure::unreachable(message).next("it goes on: machinectl rollout status"))
+                Err(Failure::unreachable(message).next("the rollout continues in the cluster; follow it with: machinectl rollout status"))
             })
     }
 }
 
 fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
-    // Less than a second would be none, which is the machine's own choice.
+    // Round up, because zero seconds would select the machine's default.
     let seconds =
         |time: Duration| u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
     RolloutOrder {
@@ -254,7 +256,7 @@ fn order(args: &StartRolloutArgs, release: Option<&Release>) -> RolloutOrder {
     }
 }
 
-/// Returns the rollout and, for a dry run, what each gate finds now.
+/// Starts a rollout. Returns the rollout and, for a dry run, the current result of each gate.
 async fn start(
     cluster: &mut Cluster,
     args: &StartRolloutArgs,
@@ -277,30 +279,31 @@ async fn start(
         .await?;
     let Some(rollout) = last.rollout else {
         let message = format!(
-            "nothing was done, for {}:\n  {}",
+            "nothing was changed, because {}:\n  {}",
             release.map_or_else(
-                || "the cluster cannot be raised".to_owned(),
+                || "Kubernetes or etcd cannot be upgraded".to_owned(),
                 |release| format!("version {} cannot be rolled out", release.version)
             ),
             last.refused.join("\n  ")
         );
         return Err(Failure::refused(crate::name::told(message))
-            .next("do what is said there first; --except leaves workers out"));
+            .next("fix the problems listed above, or skip workers with --except"));
     };
     if last.was_open {
         crate::tell!(
-            "this release is being rolled out already, as it was ordered then; for other options: machinectl rollout abort, and start it anew"
+            "this release is already being rolled out with its original options; to change them, run machinectl rollout abort and start the rollout again"
         );
     } else if !args.dry_run {
         crate::tell!(
-            "the cluster has the {}, and goes on by itself: machinectl rollout status",
+            "rollout started: the cluster has received the {} and continues if you disconnect. Follow it with: machinectl rollout status",
             release.map_or("order", |_| "release")
         );
     }
     Ok((rollout, last.gates))
 }
 
-/// The last answer.
+/// Sends the rollout request and uploads the release, if any, printing the progress. Returns the
+/// machine's final response.
 async fn give(
     link: &Link,
     order: RolloutOrder,
@@ -333,8 +336,8 @@ async fn give(
         }
     }
     Err(Failure::failed(format!(
-        "{}: {verb}: the machine said no more",
+        "{}: {verb}: the machine closed the stream without a result",
         link.target()
     ))
-    .next("the same command again"))
+    .next("run the same command again"))
 }

@@ -1,4 +1,5 @@
-//! `rotate …`.
+//! The `rotate encryption-key` command, which rotates the key that encrypts Kubernetes Secrets in
+//! etcd. Each run edits the local secrets and configs for one step.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +14,11 @@ use crate::documents;
 use crate::failure::Failure;
 use crate::files::{self, Access};
 
-/// Writes every Secret as it is: the API server takes the key of today for it.
+/// The command that rewrites every Secret unchanged, so that the API server re-encrypts it with the
+/// current key.
 const REWRITE: &str = "kubectl get secrets -A -o json | kubectl replace -f -";
 
-/// Runs `rotate …`.
+/// Runs a `rotate` subcommand.
 pub(super) fn run(command: &RotateCommand) -> Result<(), Failure> {
     match command {
         RotateCommand::EncryptionKey(args) => encryption_key(args),
@@ -34,7 +36,8 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
         .collect();
     let apply = apply(&ours, &kept)?;
 
-    // The secrets go first: configs that differ from them were not reached by the step before.
+    // The secrets file is written first, so a config with different keys means that the previous
+    // step was interrupted.
     let now = &secrets.encryption;
     let behind = |(_, bundle): &&(PathBuf, Bundle)| {
         let held = bundle.secrets.as_ref().map(|held| &held.encryption);
@@ -44,10 +47,10 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
     if !late.is_empty() {
         write(late.into_iter().map(|(path, _)| path.as_path()), now)?;
         crate::tell!(
-            "these configs were not as {}, and are now: the last step was not complete",
+            "the previous rotation step was incomplete; the configs above now match {}",
             kept.display()
         );
-        crate::tell!("next: {apply}\nthen the same command again");
+        crate::tell!("next: {apply}\nthen run this command again");
         return Ok(());
     }
 
@@ -55,10 +58,11 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
     if let Some(old) = &args.read_with {
         let keys = reading_with(now, old)?;
         write(written(&kept, &ours), &keys)?;
-        // A cluster that is about to be recovered settles on nothing.
+        // Drop `--wait`: a cluster that is about to be recovered will not settle.
         let apply = apply.replacen(" --wait", "", 1);
         crate::tell!(
-            "control planes read with the key of {}, too\nnext: {apply}\nthen, once the old data is in place: {REWRITE}\nthen: {again} --rewritten",
+            "the control planes will also decrypt with the key from {}\nnext: {apply}\nthen, once \
+             the old etcd data is restored: {REWRITE}\nthen: {again} --rewritten",
             old.display()
         );
         return Ok(());
@@ -67,22 +71,22 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
         match now.preceding() {
             Some(keys) => (None, keys),
             None => {
-                let message = "the secrets know one key alone: no step can be taken back";
+                let message = "there is no rotation step to revert: the secrets contain only one encryption key";
                 return Err(Failure::usage(message).next(
-                    "the secrets of before the last step are beside them, as secrets.yaml.oldN",
+                    "the secrets from before the final step are in the same directory, as secrets.yaml.oldN",
                 ));
             }
         }
     } else {
         let following = now.following();
         let (step, keys) =
-            following.map_err(|error| Failure::failed(format!("make a key: {error}")))?;
+            following.map_err(|error| Failure::failed(format!("cannot generate an encryption key: {error}")))?;
         (Some(step), keys)
     };
     if step == Some(Step::Forget) {
         if !args.rewritten {
             return Err(Failure::usage(
-                "the last step forgets the key of before: Secrets that were not written anew since could not be read any more",
+                "the final step removes the old encryption key: any Secret that has not been rewritten with the new key would become unreadable",
             )
             .next(format!("{REWRITE}\n  then: {again} --rewritten")));
         }
@@ -90,22 +94,22 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
     }
     write(written(&kept, &ours), &keys)?;
     let (done, then) = match step {
-        None => ("the last step is taken back", format!("\nthen: {again}")),
+        None => ("reverted the previous key rotation step", format!("\nthen: {again}")),
         Some(Step::Learn) => (
-            "step 1 of 3: control planes learn to read with a new key",
+            "step 1 of 3: the control planes add the new key for decryption",
             format!("\nthen: {again}"),
         ),
-        // There was no key before.
+        // The cluster had no key before, so there is no old key to remove.
         Some(Step::Use) if keys.previous.is_none() => (
-            "the last step: control planes write with the key",
+            "final step: the control planes start encrypting Secrets with the key",
             format!("\nthen: {REWRITE}"),
         ),
         Some(Step::Use) => (
-            "step 2 of 3: control planes write with the new key",
+            "step 2 of 3: the control planes encrypt Secrets with the new key",
             format!("\nthen: {REWRITE}\nthen: {again} --rewritten"),
         ),
         Some(Step::Forget) => (
-            "step 3 of 3: control planes forget the key of before",
+            "step 3 of 3: the control planes remove the old encryption key",
             String::new(),
         ),
     };
@@ -113,16 +117,19 @@ fn encryption_key(args: &EncryptionKeyArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The files that have the keys.
+/// Returns the files that contain the encryption keys: the secrets file, then each config with
+/// embedded secrets.
 fn written<'a>(kept: &'a Path, ours: &'a [(PathBuf, Bundle)]) -> impl Iterator<Item = &'a Path> {
     let holders = ours.iter().filter(|(_, bundle)| bundle.secrets.is_some());
     std::iter::once(kept).chain(holders.map(|(path, _)| path.as_path()))
 }
 
-/// The keys of today, and that of older secrets.
+/// Returns the current keys plus the key from an older secrets file, which is added for decryption
+/// only.
 fn reading_with(now: &EncryptionKeys, old: &Path) -> Result<EncryptionKeys, Failure> {
     let held = documents::read_secrets(old)?.encryption;
-    // Kept before the last step of a change, it has both keys: what it was kept for is the one that went.
+    // A file saved before the final step of a rotation has both keys. The key that is needed is the
+    // one that the step removed.
     let Some(key) = held.previous.or(held.key) else {
         return Err(Failure::usage(format!(
             "{} has no encryptionKey",
@@ -131,15 +138,15 @@ fn reading_with(now: &EncryptionKeys, old: &Path) -> Result<EncryptionKeys, Fail
     };
     if now.all().any(|known| *known == key) {
         return Err(Failure::usage(format!(
-            "the control planes read with the key of {} already",
+            "the control planes already decrypt with the key from {}",
             old.display()
         )));
     }
     if now.next.is_some() || now.previous.is_some() {
         return Err(Failure::usage(
-            "another change of the key has begun, and control planes read with two at most",
+            "a key rotation is already in progress, and the control planes can hold at most two encryption keys",
         )
-        .next("take it to its end, or back: machinectl rotate encryption-key --help"));
+        .next("finish or revert the rotation first; see machinectl rotate encryption-key --help"));
     }
     Ok(EncryptionKeys {
         previous: Some(key),
@@ -147,12 +154,12 @@ fn reading_with(now: &EncryptionKeys, old: &Path) -> Result<EncryptionKeys, Fail
     })
 }
 
-/// How the control planes get what is in their configs.
+/// Builds the `apply-config` command that sends the changed configs to all control planes.
 fn apply(ours: &[(PathBuf, Bundle)], kept: &Path) -> Result<String, Failure> {
     let Some((_, first)) = ours.first() else {
         return Err(
-            Failure::usage("the folder has no config of a control plane of this cluster")
-                .next("name the folder that gen config wrote"),
+            Failure::usage("the directory contains no control plane config for this cluster")
+                .next("specify the directory that `gen config` wrote"),
         );
     };
     let missing = first
@@ -162,11 +169,11 @@ fn apply(ours: &[(PathBuf, Bundle)], kept: &Path) -> Result<String, Failure> {
         .saturating_sub(ours.len());
     if missing > 0 {
         return Err(Failure::usage(format!(
-            "the cluster has {} control planes, and the folder the configs of {}",
+            "the cluster has {} control planes, but the directory contains configs for only {}",
             first.config.control_planes().len(),
             ours.len()
         ))
-        .next("put all of them there: one that is left out could not read what the others write"));
+        .next("put every control plane's config in the directory: a control plane that is left out could not decrypt the Secrets that the others write"));
     }
     let mut command = "machinectl apply-config --wait".to_owned();
     for (path, _) in ours {
@@ -180,14 +187,15 @@ fn apply(ours: &[(PathBuf, Bundle)], kept: &Path) -> Result<String, Failure> {
         }
         _ => {
             let message =
-                "some of the control planes' configs have the secrets in them, and some do not";
-            return Err(Failure::usage(message).next("have them in all of these, or in none"));
+                "some control plane configs contain the cluster secrets and others do not";
+            return Err(Failure::usage(message).next("include the secrets in all control plane configs, or in none"));
         }
     }
     Ok(command)
 }
 
-/// Writes the keys into files, and nothing else of them anew: into all or none.
+/// Replaces the encryption keys in the files and leaves the rest of their text unchanged. Writes
+/// nothing unless every file can be edited.
 fn write<'a>(paths: impl Iterator<Item = &'a Path>, keys: &EncryptionKeys) -> Result<(), Failure> {
     let new = paths.map(|path| Ok((path, changed(path, keys)?)));
     for (path, text) in new.collect::<Result<Vec<_>, Failure>>()? {
@@ -197,7 +205,7 @@ fn write<'a>(paths: impl Iterator<Item = &'a Path>, keys: &EncryptionKeys) -> Re
     Ok(())
 }
 
-/// What a file says with other keys.
+/// Returns the file's text with the keys replaced, after checking that nothing else changed.
 fn changed(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
     let text = Secret::new(files::read_text(path)?);
     let new = with_encryption(&text, keys);
@@ -220,10 +228,10 @@ fn changed(path: &Path, keys: &EncryptionKeys) -> Result<Secret, Failure> {
     let was = read(&text).map(|(config, secrets)| (config, expected(secrets)));
     if was.is_none() || read(&new) != was {
         return Err(Failure::refused(format!(
-            "{}: its keys are not on lines of their own",
+            "cannot edit {}: its encryption keys are not on separate lines",
             path.display()
         ))
-        .next("write encryptionKey as gen secrets does, at the beginning of a line with its value behind it"));
+        .next("format encryptionKey as `gen secrets` does: at the start of a line, followed by its value"));
     }
     Ok(new)
 }

@@ -1,4 +1,4 @@
-//! `services`.
+//! The `services` command, which lists or restarts a machine's systemd services.
 
 use machined_proto::v1::{ListServicesRequest, RestartServiceRequest, Service};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! `status`.
+//! The `status` command, which shows each machine's config generation, readiness and current
+//! problems.
 
 use machine_plan::api_states::{StageVerdict, UpgradeState};
 use machined_proto::v1::{StatusRequest, StatusResponse};
@@ -14,7 +15,7 @@ use crate::session::Session;
 use crate::time;
 use crate::wait::{self, Goal};
 
-/// Shows what machines are and whether they are well.
+/// Prints the status of the selected machines. With `--wait`, first waits until they are ready.
 pub(super) async fn run(common: &Common, output: Output, wait: Wait) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let outcomes = fleet::ask(session.targets()?, |target| async move {
@@ -45,17 +46,17 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
             ("", 0) if trying.is_some() => {
                 let (tried, why) = trying.map_or(("", ""), |one| (&one.tried, &one.message));
                 let colon = if why.is_empty() { "" } else { ": " };
-                format!("version {tried} has yet to prove itself{colon}{why}")
+                format!("version {tried} is waiting for post-upgrade health checks{colon}{why}")
             }
             ("", 0) if status.next_boot.is_empty() => String::new(),
-            ("", 0) => "the next boot changes something".to_owned(),
-            ("", at) => format!("a try goes back at {} unless confirmed", time::shown(at)),
+            ("", 0) => "changes are pending until the next boot".to_owned(),
+            ("", at) => format!("the config will be reverted at {} unless confirmed", time::shown(at)),
             (what, _) => match &status.order {
                 Some(order) => format!(
-                    "it goes down: {} ({}, by {})",
+                    "going down: {} ({}, requested by {})",
                     order.verb, order.id, order.by
                 ),
-                None => format!("it goes down: {what}"),
+                None => format!("going down: {what}"),
             },
         };
         vec![
@@ -113,7 +114,7 @@ fn for_people(outcomes: &[Outcome<StatusResponse>]) -> String {
     name::told(text)
 }
 
-/// What is next, on a line of its own.
+/// Formats a suggested next step as an indented line, or returns an empty string if there is none.
 fn step(next: &str) -> String {
     match next {
         "" => String::new(),
@@ -121,7 +122,7 @@ fn step(next: &str) -> String {
     }
 }
 
-/// For programs.
+/// Converts a machine's status to its `-o json` form.
 pub(super) fn shape(status: &StatusResponse) -> Value {
     let stages = status.stages.iter().map(|stage| {
         json!({

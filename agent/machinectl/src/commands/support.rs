@@ -1,4 +1,5 @@
-//! `support`: one archive with what machines tell of themselves, for somebody who is to help.
+//! The `support` command, which collects the machines' status, logs and redacted configs into one
+//! archive for troubleshooting.
 
 mod archive;
 mod cluster;
@@ -25,7 +26,7 @@ use machine::{MachineFindings, Wish};
 use redact::Redactor;
 use summary::Summary;
 
-/// Makes the archive.
+/// Collects the data and writes the support archive.
 pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failure> {
     let session = &Session::open(common)?;
     let targets = session.targets()?;
@@ -38,7 +39,7 @@ pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failur
     let path = args
         .file
         .unwrap_or_else(|| PathBuf::from(format!("{folder}.tar.gz")));
-    // Before anybody is asked: a name that cannot be taken costs no minutes.
+    // Open the file first, so that an unusable path fails before minutes of collection.
     let file = NewFile::open(&path, false)?;
     let facts = machine_pki::inspect(&session.context.certificate).ok();
     let role = facts
@@ -54,7 +55,7 @@ pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failur
     let (mut machines, mut missing) = (Vec::new(), Vec::new());
     let progress = &Progress(Instant::now());
     progress.tell(&format!(
-        "{} machines are asked; each is given {} at most",
+        "collecting from {} machines, with a limit of {} each",
         targets.len(),
         time::span(wish.timeout)
     ));
@@ -72,9 +73,9 @@ pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failur
         }
         let silent = told.heard.as_ref().err();
         let what = if told.files.is_empty() {
-            "all of it"
+            "all data"
         } else {
-            "whether it is well"
+            "health status"
         };
         let silent = silent.map(|failure| (what.to_owned(), failure.message.clone()));
         let gaps = silent.into_iter().chain(told.missing);
@@ -86,7 +87,7 @@ pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failur
     }
     if wish.role == ClientRole::Admin {
         let told = cluster::ask(session, &machines).await;
-        progress.tell(&format!("kubectl: {} files", told.files.len()));
+        progress.tell(&format!("kubectl: collected {} files", told.files.len()));
         for (name, text) in &told.files {
             archive.add(&format!("cluster/{name}"), text)?;
         }
@@ -97,7 +98,7 @@ pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failur
     let findings = health::found(session, &machines);
     let user = facts.map(|facts| facts.common_name).unwrap_or_default();
     let made = format!(
-        "Support archive of {}, made {} by {user} ({}) with machinectl {}",
+        "Support archive of {}, created {} by {user} ({}) with machinectl {}",
         session.context.name,
         time::shown(now.as_millisecond()),
         wish.role.word(),
@@ -114,18 +115,18 @@ pub(super) async fn run(common: &Common, args: SupportArgs) -> Result<(), Failur
     archive.write(&folder, now.as_second(), file)?;
     files::print(&format!("{}\n", path.display()))?;
     crate::tell!(
-        "what is known to be a secret, or looks like one, is not in it; names and addresses are. Its summary.txt comes first"
+        "known secrets and values that look like secrets were removed from the archive; names and addresses were not. Start with its summary.txt"
     );
     match health::nobody(&machines) {
         Some(kind) => Err(Failure::new(
             kind,
-            "no machine answered; the archive says why",
+            "no machine responded; the support archive lists the errors",
         )),
         None => Ok(()),
     }
 }
 
-/// Lines on standard error, with the time since it began.
+/// Prints progress lines to standard error, each with the time elapsed since the start.
 struct Progress(Instant);
 
 impl Progress {
@@ -136,33 +137,34 @@ impl Progress {
     fn machine(&self, node: &str, told: &MachineFindings) {
         match &told.heard {
             Err(failure) if told.files.is_empty() => {
-                self.tell(&format!("{node}: nothing: {}", failure.message));
+                self.tell(&format!("{node}: nothing collected: {}", failure.message));
             }
             _ if told.missing.is_empty() => {
-                self.tell(&format!("{node}: {} files", told.files.len()));
+                self.tell(&format!("{node}: collected {} files", told.files.len()));
             }
             _ => {
                 let (files, missing) = (told.files.len(), told.missing.len());
-                self.tell(&format!("{node}: {files} files, {missing} missing"));
+                self.tell(&format!("{node}: collected {files} files, {missing} missing"));
             }
         }
     }
 }
 
-/// What a role may not see, and so is not asked for: each refusal would be a line of the audit log.
+/// Describes the data that is skipped because the client's role may not read it. Requesting it
+/// anyway would add a denial to the audit log for each call.
 fn unasked(role: ClientRole) -> Option<&'static str> {
     match role {
         ClientRole::Reader => Some(
-            "not asked for: logs, which take the role operator; configs and what kubectl says, which take the role admin",
+            "not collected: logs, which require the operator role; configs and kubectl output, which require the admin role",
         ),
         ClientRole::Operator => {
-            Some("not asked for: configs and what kubectl says, which take the role admin")
+            Some("not collected: configs and kubectl output, which require the admin role")
         }
         ClientRole::Admin => None,
     }
 }
 
-/// A name as a part of a path.
+/// Makes a name safe to use as a path component.
 fn file_name(name: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let kept = name.chars().map(|c| if plain(c) { c } else { '_' });

@@ -1,4 +1,5 @@
-//! `token …`. A token is a secret: it goes to standard output, and into nothing that is said.
+//! The `token` subcommands, which manage Kubernetes bootstrap tokens. A token is a secret: it is
+//! written to standard output only, never to a message.
 
 use std::io::Write;
 
@@ -19,10 +20,10 @@ use crate::output::{self, table};
 use crate::session::Session;
 use crate::time;
 
-/// Only for checking the rest of a request for which the machine makes the token.
+/// A placeholder for validating the rest of a request when the machine will generate the token.
 const ANY: &str = "aaaaaa.aaaaaaaaaaaaaaaa";
 
-/// Makes, lists and deletes bootstrap tokens.
+/// Creates, lists or deletes bootstrap tokens.
 pub(super) async fn run(common: &Common, command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create(args) => create(common, args).await,
@@ -41,12 +42,12 @@ async fn create(common: &Common, args: CreateTokenArgs) -> Result<(), Failure> {
     if never {
         let (id, _) = made.token.split_once('.').unwrap_or_default();
         let delete = command!("machinectl token delete {}", id);
-        crate::tell!("warning: token {id} never expires; when it is no longer needed: {delete}");
+        crate::tell!("warning: token {id} never expires; when it is no longer needed, delete it with: {delete}");
     }
     let token = Secret::new(made.token);
     let command = join_command(&made.endpoint, &token, &made.ca_hashes);
     if args.print_join_command && !version.is_empty() {
-        crate::tell!("for machines with kubeadm and kubelet {version}");
+        crate::tell!("run the join command on machines that have kubeadm and kubelet {version}");
         for warning in &made.warnings {
             crate::tell!("warning: {warning}");
         }
@@ -70,7 +71,7 @@ async fn create(common: &Common, args: CreateTokenArgs) -> Result<(), Failure> {
     })
 }
 
-/// What is asked, after the same checks that the machine makes.
+/// Builds the token request, after running the same validation as the machine.
 fn request(args: &CreateTokenArgs) -> Result<CreateTokenRequest, Failure> {
     let token = match args.token.as_deref() {
         Some("-") => Some(asked()?),
@@ -91,14 +92,14 @@ fn request(args: &CreateTokenArgs) -> Result<CreateTokenRequest, Failure> {
     let checked = checked.map_err(|fault| Failure::usage(fault.to_string()))?;
     if args.print_join_command && checked.usages().len() < 2 {
         return Err(
-            Failure::usage("a node joins only by a token with both usages")
-                .next("leave out --usages, or --print-join-command"),
+            Failure::usage("a node can join only with a token that has both the signing and authentication usages")
+                .next("omit either --usages or --print-join-command"),
         );
     }
     let lifetime_seconds =
-        u32::try_from(args.ttl.as_secs()).map_err(|_| Failure::usage("--ttl: that is too long"))?;
+        u32::try_from(args.ttl.as_secs()).map_err(|_| Failure::usage("--ttl is too long"))?;
     if lifetime_seconds == 0 && !args.ttl.is_zero() {
-        return Err(Failure::usage("--ttl: less than a second"));
+        return Err(Failure::usage("--ttl must be at least one second, or 0 for a token that never expires"));
     }
     Ok(CreateTokenRequest {
         token: token
@@ -113,7 +114,7 @@ fn request(args: &CreateTokenArgs) -> Result<CreateTokenRequest, Failure> {
 }
 
 fn asked() -> Result<Secret, Failure> {
-    let told = |error| Failure::usage(format!("read the token: {error}"));
+    let told = |error| Failure::usage(format!("cannot read the token from standard input: {error}"));
     let mut out = std::io::stderr();
     write!(out, "token: ")
         .and_then(|()| out.flush())
@@ -169,11 +170,11 @@ fn shape(token: &Token) -> serde_json::Value {
 
 async fn delete(common: &Common, wanted: &[String]) -> Result<(), Failure> {
     let verb = "token delete";
-    // A whole token is taken as well; its secret goes nowhere.
+    // A full token is accepted too; its secret part is discarded.
     let id = |text: &String| {
         let id = text.split_once('.').map_or(text.as_str(), |(id, _)| id);
         is_token_id(id).then(|| id.to_owned()).ok_or_else(|| {
-            Failure::usage("a token's id is its first six characters, of a-z and 0-9")
+            Failure::usage("invalid token ID: the ID is the token's first six characters, each a-z or 0-9")
                 .next("machinectl token list")
         })
     };
@@ -183,13 +184,14 @@ async fn delete(common: &Common, wanted: &[String]) -> Result<(), Failure> {
         let mut machine = link.machine();
         let call = machine.delete_token(DeleteTokenRequest { id: id.clone() });
         link.call(verb, call).await?;
-        files::print(&format!("token {id} is deleted\n"))?;
+        files::print(&format!("deleted token {id}\n"))?;
     }
     Ok(())
 }
 
-/// The first control plane machine that answers, and the Kubernetes version that it has. Nobody
-/// else is asked after it: a token that was made, but whose answer was lost, would be made twice.
+/// Connects to the first control plane that responds, and returns its Kubernetes version too.
+/// Callers do not retry on another machine, because a token whose response was lost would be
+/// created twice.
 async fn control_plane(session: &Session, verb: &str) -> Result<(Link, String), Failure> {
     let mut first = None;
     for target in session.targets()? {
@@ -208,7 +210,7 @@ async fn control_plane(session: &Session, verb: &str) -> Result<(Link, String), 
         }
     }
     Err(first.unwrap_or_else(|| {
-        Failure::usage(format!("{verb}: none of the machines is a control plane"))
-            .next("name one: -n NODE")
+        Failure::usage(format!("{verb}: none of the selected machines is a control plane"))
+            .next("select a control plane with -n NODE")
     }))
 }

@@ -1,4 +1,6 @@
-//! `upgrade` and `rollback`: all questions first, then one machine after the other, each on the new version and well before the next.
+//! The `upgrade` and `rollback` commands. They run the preflight checks on all machines first, then
+//! change one machine at a time. Each machine must be healthy on its new version before the next
+//! starts.
 
 pub(super) mod file;
 pub(super) mod rollback;
@@ -33,7 +35,7 @@ const POLL: Duration = Duration::from_secs(2);
 /// The default time for a machine to reboot and pass its health checks, after its drain.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// A machine that is asked about.
+/// A machine's role and installed OS versions, and the preflight checks that it failed.
 struct Asked {
     role: String,
     system: SystemVersions,
@@ -48,13 +50,13 @@ struct Switch<'a> {
     timeout: Option<Duration>,
 }
 
-/// A machine that runs another version now and is healthy.
+/// The result for a machine that now runs the requested version and is healthy.
 struct Switched {
     version: String,
     took: Duration,
 }
 
-/// Brings machines to a release.
+/// Upgrades the named machines to a release.
 pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failure> {
     let release = &Release::open(&args.release, args.digest.as_deref())?;
     let session = &Session::open(common)?;
@@ -92,17 +94,17 @@ pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failur
     }
     if !speaks_against.is_empty() {
         let message = format!(
-            "nothing was done, for version {version} cannot go everywhere:\n  {}",
+            "nothing was changed, because version {version} failed the preflight checks on some machines:\n  {}",
             speaks_against.join("\n  ")
         );
         return Err(Failure::refused(message)
-            .next("leave those machines out of -n, or do what is said there first"));
+            .next("fix the problems listed above, or leave those machines out of -n"));
     }
     for (name, asked) in fleet::good(&rest).filter(|_| !args.downgrade) {
         let running = &asked.system.running;
         if is_older(version, running) {
             crate::tell!(
-                "{name}: warning: this downgrades from {running} to {version}; --downgrade confirms that"
+                "{name}: warning: this downgrades from {running} to {version}; pass --downgrade to confirm"
             );
         }
     }
@@ -114,22 +116,23 @@ pub(super) async fn run(common: &Common, args: UpgradeArgs) -> Result<(), Failur
         }
         let rows = there
             .iter()
-            .map(|one| (one, "runs it already"))
-            .chain(rest.iter().map(|one| (one, "takes it")));
+            .map(|one| (one, "already on this version"))
+            .chain(rest.iter().map(|one| (one, "would be upgraded")));
         let rows = rows.map(|(one, what)| vec![one.target.label().to_owned(), what.to_owned()]);
         return files::print(&table(&["NODE", "RESULT"], rows));
     }
     let targets = in_order(rest);
     if targets.is_empty() {
-        return files::print(&format!("version {version} runs there already\n"));
+        return files::print(&format!("all selected machines already run version {version}\n"));
     }
-    // On all of them at once, while they do their work: nothing restarts before it is there everywhere.
+    // Stage the release on all machines in parallel while they keep running. No machine reboots
+    // until every machine has it.
     let prepared = fleet::ask(targets, |target| async move {
         prepare(session, &target, release).await
     })
     .await;
     if prepared.iter().any(|outcome| outcome.result.is_err()) {
-        crate::tell!("no machine was restarted: version {version} is not ready on all of them");
+        crate::tell!("no machine was rebooted: version {version} could not be staged on every machine");
         return fleet::conclude(prepared);
     }
     let targets = prepared.into_iter().map(|one| one.target).collect();
@@ -167,10 +170,10 @@ async fn ask(link: &Link) -> Result<Asked, Failure> {
         .system;
     let system = system.ok_or_else(|| {
         Failure::refused(format!(
-            "{}: its system cannot be upgraded in place",
+            "{}: the installed OS does not support in-place upgrades",
             link.target()
         ))
-        .next("put it on the new version with a medium: docs/operations/upgrade.md")
+        .next("reinstall the machine with the new version from an installer image; see docs/operations/upgrade.md")
     })?;
     Ok(Asked {
         role,
@@ -179,7 +182,8 @@ async fn ask(link: &Link) -> Result<Asked, Failure> {
     })
 }
 
-/// What speaks against a release on a machine.
+/// Runs a machine's preflight checks for a release, and returns the reasons why it cannot be
+/// installed.
 async fn judged(link: &Link, wish: UpgradeWish) -> Result<Vec<String>, Failure> {
     let wish = PrepareUpgradeRequest {
         part: Some(Part::Wish(wish)),
@@ -198,7 +202,8 @@ async fn judged(link: &Link, wish: UpgradeWish) -> Result<Vec<String>, Failure> 
     Ok(first.map(|first| first.refused).unwrap_or_default())
 }
 
-/// Whose absence the others feel most comes first, while all of them are there.
+/// Sorts the machines into upgrade order: etcd machines, control planes, then workers. The machines
+/// that the others depend on most go first, while all the others are still up.
 fn in_order(outcomes: Vec<Outcome<Asked>>) -> Vec<Target> {
     let turn = |role: &str| match role {
         role if role == Role::Etcd.as_str() => 0,
@@ -218,7 +223,7 @@ fn in_order(outcomes: Vec<Outcome<Asked>>) -> Vec<Target> {
     targets.into_iter().map(|(_, target)| target).collect()
 }
 
-/// Puts the release beside the system that runs there.
+/// Uploads the release and stages it in the machine's inactive slot.
 async fn prepare(session: &Session, target: &Target, release: &Release) -> Result<(), Failure> {
     let mut progress = Progress::new(target.label());
     let link = session.connect(target).await?;
@@ -230,7 +235,7 @@ async fn prepare(session: &Session, target: &Target, release: &Release) -> Resul
         if let Some(why) = answer.refused.first() {
             return Err(Failure::refused(format!("{target}: {why}")));
         }
-        // A line for each step, and one for each tenth of it.
+        // Print a line for each new step and for every 10 % of progress.
         if answer.step != last.step || answer.percent / 10 != last.percent / 10 {
             progress.tell("upgrade", &format!("{} %, {}", answer.percent, answer.step));
         }
@@ -240,13 +245,13 @@ async fn prepare(session: &Session, target: &Target, release: &Release) -> Resul
         Ok(())
     } else {
         Err(Failure::failed(format!(
-            "{target}: the release was not prepared: the machine said no more"
+            "{target}: cannot stage the release: the machine closed the stream before it finished"
         ))
-        .next("the same command again"))
+        .next("run the same command again"))
     }
 }
 
-/// Restarts a machine with another version, and waits until that has proved itself.
+/// Reboots a machine into its inactive slot, and waits until that version passes its health checks.
 async fn start(
     session: &Session,
     target: &Target,
@@ -279,20 +284,21 @@ async fn start(
     drop(link);
     let (began, down) = (Instant::now(), Cell::new(false));
     let left = || timeout.saturating_sub(began.elapsed()).max(POLL);
-    progress.tell("upgrade", &format!("restarting with version {version}"));
+    progress.tell("upgrade", &format!("rebooting into version {version}"));
     wait::restarted(session, target, (&before, &down), timeout, progress).await?;
     match tokio::time::timeout(left(), proven(session, target, version, progress)).await {
         Ok(outcome) => outcome?,
         Err(_) => {
             let message = format!(
-                "{target}: version {version} has not proved itself within {}",
+                "{target}: version {version} did not pass its health checks within {}",
                 time::span(timeout)
             );
             return Err(Failure::unreachable(message)
-                .next("machinectl status says what it lacks; it goes back by itself"));
+                .next("see the failing checks with machinectl status; if they keep failing, the machine rolls back automatically"));
         }
     }
-    // One that was no part of a cluster yet, or ill, is none of this order's.
+    // Wait for readiness only if the machine was ready before. It may have been unhealthy already,
+    // or not yet part of a cluster.
     if status.settled && (status.node_ready || !wait::is_node(&status)) {
         wait::follow(session, target, Goal::Ready, left(), progress).await?;
     }
@@ -321,7 +327,7 @@ async fn proven(
                 // The agent reports this state before it reboots, while it still runs the failed version.
                 Some(UpgradeState::RolledBack) if system.running != version => {
                     let message = format!(
-                        "{target}: went back to version {}: {}",
+                        "{target}: rolled back to version {}: {}",
                         system.running, system.message
                     );
                     return Err(Failure::failed(message).next(command!(
@@ -347,7 +353,7 @@ fn conclude(
         let (result, detail) = match &outcome.result {
             Ok(Switched { version, took }) => (
                 verb.to_owned(),
-                format!("on {version} and well after {}", time::span(*took)),
+                format!("healthy on version {version} after {}", time::span(*took)),
             ),
             Err(failure) => (
                 format!("not {verb}"),
@@ -361,7 +367,7 @@ fn conclude(
         };
         vec![outcome.target.label().to_owned(), result, detail]
     };
-    let left = |target: &Target| vec![target.label().to_owned(), "not begun".into(), String::new()];
+    let left = |target: &Target| vec![target.label().to_owned(), "not started".into(), String::new()];
     let rows = done
         .outcomes
         .iter()
@@ -375,7 +381,7 @@ fn conclude(
         .collect();
     let next = (!nodes.is_empty()).then(|| {
         let again = again + &command!(" -n {}", nodes.join(",")) + &power.drain.as_flags();
-        format!("when you know why, go on: {again}")
+        format!("when you have found the cause, continue with: {again}")
     });
     done.conclude(next)
 }

@@ -1,4 +1,4 @@
-//! `validate`.
+//! The `validate` command, which checks config files without contacting any machine.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,8 @@ use crate::documents::{self, Document, Found, Refusal};
 use crate::failure::Failure;
 use crate::{files, output};
 
-/// Checks documents and says what they are. One that is wrong hides no other.
+/// Validates each file and prints what it contains. An invalid file does not stop the others from
+/// being checked.
 pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
     let (mut seen, mut refused) = (Vec::<Document>::new(), Vec::new());
     let (mut lines, mut values) = (String::new(), Vec::new());
@@ -29,7 +30,7 @@ pub(super) fn run(args: &Documents, output: Output) -> Result<(), Failure> {
                 said
             }
             Ok(Found::Secrets(path)) => (
-                format!("{}: valid: the secrets of a cluster\n", path.display()),
+                format!("{}: valid: cluster secrets\n", path.display()),
                 json!({ "file": path, "valid": true, "kind": "ClusterSecrets" }),
             ),
             Ok(Found::SeedNetwork(path)) => (
@@ -108,7 +109,8 @@ fn wrong(refusal: &Refusal) -> Value {
     json!({ "file": refusal.path, "valid": false, "problems": problems })
 }
 
-/// What is valid and may not be meant, also beside the documents before it.
+/// Returns warnings about settings that are valid but probably unintended, including conflicts with
+/// the configs in `earlier`.
 fn warnings(document: &Document, before: &[Document], named: Option<&Path>) -> Vec<String> {
     let config = &document.bundle.config;
     let mut found = Vec::new();
@@ -117,14 +119,14 @@ fn warnings(document: &Document, before: &[Document], named: Option<&Path>) -> V
         for what in machine_config::clashes(config, &other.bundle.config) {
             let path = other.path.display();
             found.push(format!(
-                "{what} is that of {path} too: each machine has its own"
+                "{what} is also used by {path}, but must be unique to each machine"
             ));
         }
     }
     if let Some(first) = before.iter().find(of_this) {
         for (place, one, other) in machine_config::disagreements(&first.bundle.config, config) {
             found.push(format!(
-                "{place} is {other}, and {one} in {}: a cluster's machines have to agree",
+                "{place} is {other} here, but {one} in {}; all machines of a cluster must agree on it",
                 first.path.display()
             ));
         }
@@ -134,7 +136,7 @@ fn warnings(document: &Document, before: &[Document], named: Option<&Path>) -> V
         && generate::cluster_id(secrets).is_ok_and(|id| id != config.cluster_id())
     {
         found.push(format!(
-            "the secrets in {} are not those that made cluster.id {}",
+            "the secrets in {} do not belong to the cluster with cluster.id {}",
             named.display(),
             config.cluster_id()
         ));
@@ -143,7 +145,8 @@ fn warnings(document: &Document, before: &[Document], named: Option<&Path>) -> V
     found
 }
 
-/// Whether an id looks like those that `gen config` takes from a cluster's secrets. Others say nothing of them.
+/// Whether a cluster ID looks like one that `gen config` derives from the secrets. Any other ID
+/// cannot be checked against the secrets.
 fn made_by_us(id: &str) -> bool {
     id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

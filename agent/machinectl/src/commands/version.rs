@@ -1,4 +1,4 @@
-//! `version`.
+//! The `version` command, which shows the versions of the CLI and of machines.
 
 use machined_proto::v1::{VersionRequest, VersionResponse};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use crate::fleet;
 use crate::output::{self, table};
 use crate::session::Session;
 
-/// Shows the client's version and, where nodes are named, theirs.
+/// Prints the client version and, if nodes are named with `-n`, the versions that they run.
 pub(super) async fn run(common: &Common, output: Output) -> Result<(), Failure> {
     let client = env!("CARGO_PKG_VERSION");
     if common.node.is_empty() {

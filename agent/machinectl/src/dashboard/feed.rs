@@ -1,4 +1,5 @@
-//! What is asked of machines: how each is, every two seconds at most, and of one of them what is shown.
+//! Fetches the dashboard's data in background tasks: every machine's status, at most every two
+//! seconds, and the events, logs or etcd status for the current view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,22 +18,22 @@ use crate::fleet;
 use crate::session::Session;
 use crate::target::Target;
 
-/// Between two questions to one machine.
+/// The delay between status requests to one machine.
 const STATUS: Duration = Duration::from_secs(2);
 
-/// Between two questions for etcd's members, of whom each is asked then.
+/// The delay between etcd status requests, each of which queries every member.
 const ETCD: Duration = Duration::from_secs(5);
 
-/// Before a machine that did not answer is asked again.
+/// The delay before retrying a machine that did not respond.
 const AGAIN: Duration = Duration::from_secs(3);
 
-/// Who passes a machine on the way to another does not mean it.
+/// The delay before a subscription starts, so that scrolling past a machine does not connect to it.
 const MEANT: Duration = Duration::from_millis(250);
 
-/// The lines of a log that it begins with.
+/// How many earlier lines are fetched when a log is opened.
 const TAIL: u32 = 200;
 
-/// Everything that is asked. It ends when this is dropped.
+/// The background tasks that fetch the dashboard's data. Dropping this value stops them.
 pub(super) struct Feed {
     session: Arc<Session>,
     targets: Arc<[Target]>,
@@ -42,7 +43,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Begins to ask every machine how it is.
+    /// Starts polling the status of every machine.
     pub(super) fn begin(session: Session, targets: Vec<Target>, news: Sender<News>) -> Self {
         let mut feed = Self {
             session: Arc::new(session),
@@ -79,7 +80,7 @@ impl Feed {
         feed
     }
 
-    /// Asks for this and for nothing that was shown before.
+    /// Replaces the current subscription with `wanted`, unless it is unchanged.
     pub(super) fn watch(&mut self, wanted: Option<Watch>) {
         if self.watching.as_ref().map(|(watch, _)| watch) == wanted.as_ref() {
             return;
@@ -87,7 +88,7 @@ impl Feed {
         if let Some((_, before)) = self.watching.take() {
             before.abort();
         }
-        // Those that have ended are forgotten.
+        // Reap the tasks that have finished.
         while self.tasks.try_join_next().is_some() {}
         let Some(watch) = wanted else { return };
         let (session, targets) = (Arc::clone(&self.session), Arc::clone(&self.targets));
@@ -97,10 +98,11 @@ impl Feed {
             loop {
                 let ended = follow(&session, &targets, &asked, &news).await;
                 let (why, refused) = match ended {
-                    Ok(()) => ("it ended; asked again".to_owned(), false),
+                    Ok(()) => ("the stream ended; reconnecting".to_owned(), false),
                     Err(failure) => (failure.message, failure.kind == Kind::NotPermitted),
                 };
-                // Whoever is refused is refused the next time, too, and each time is a line of the audit log.
+                // Do not retry after a permission error: it would fail again, and each attempt adds
+                // an audit log entry.
                 if news.send(News::Broken(why)).await.is_err() || refused {
                     return;
                 }
@@ -111,7 +113,7 @@ impl Feed {
     }
 }
 
-/// Over the connection that is there, or a new one.
+/// Fetches a machine's status, reusing the connection in `link` or opening a new one.
 async fn status(
     session: &Session,
     target: &Target,
@@ -122,13 +124,14 @@ async fn status(
         None => link.insert(session.connect_to_waiting(target).await?),
     };
     if link.awaits_enrolment() {
-        return Err(Failure::failed("in maintenance: it has no config yet"));
+        return Err(Failure::failed("in maintenance mode: the machine has no config yet"));
     }
     link.call("status", link.machine().status(StatusRequest {}))
         .await
 }
 
-/// Hands on what comes until it ends.
+/// Forwards a subscription's events, log lines or etcd status to the dashboard until the stream
+/// ends.
 async fn follow(
     session: &Session,
     targets: &[Target],
@@ -138,7 +141,7 @@ async fn follow(
     let (Watch::Events(at) | Watch::Log(at, _) | Watch::Etcd(at)) = watch;
     let link = session.connect(&targets[*at]).await?;
     let mut machine = link.machine();
-    // Nobody listens any more only when this is about to be ended.
+    // Send errors are ignored: the receiver closes only when this task is about to be stopped.
     match watch {
         Watch::Events(_) => {
             let request = EventsRequest {

@@ -1,19 +1,19 @@
-//! Keys, and what they mean.
+//! Maps terminal input to dashboard actions.
 
 use ratatui::crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 use super::state::{View, Wish};
 
-/// What comes of a key.
+/// The effect of a terminal event on the dashboard.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Meant {
     Quit,
     Wish(Wish),
-    /// Nothing, but the terminal may have another size now.
+    /// No action. The dashboard still redraws, because the terminal may have been resized.
     Nothing,
 }
 
-/// Lines that a page has, about.
+/// How many lines Page Up and Page Down scroll.
 const PAGE: isize = 10;
 
 pub(super) fn meant(event: &Event) -> Meant {

@@ -1,5 +1,7 @@
-//! `dashboard`: machines on one screen, as they are now. [`state`] is what is shown, `view` how, `keys` what keys
-//! mean, and `feed` alone asks machines.
+//! The `dashboard` command, a live terminal view of the machines.
+//!
+//! [`state`] holds the displayed data, `view` draws it, `keys` maps input to actions, and only
+//! `feed` contacts the machines.
 
 mod feed;
 mod keys;
@@ -23,16 +25,16 @@ use keys::Meant;
 use state::{Dashboard, News};
 use view::Look;
 
-/// How often the picture is made anew while nothing happens: it counts the seconds of who is silent.
+/// How often an idle dashboard is redrawn, to update how long machines have been unreachable.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Who has not answered for so long is silent.
+/// How long a machine may take to respond before the dashboard shows it as unreachable.
 const SILENT: Duration = Duration::from_secs(10);
 
-/// The least time between two pictures: a log may have a thousand lines a second.
+/// The minimum time between redraws, because a log may produce a thousand lines a second.
 const FRAME: Duration = Duration::from_millis(50);
 
-/// Shows it until somebody quits.
+/// Runs the dashboard until the user quits.
 pub(crate) async fn run(common: &Common) -> Result<(), Failure> {
     let mut session = Session::open(common)?;
     session.limits.call = session.limits.call.min(SILENT);
@@ -40,16 +42,16 @@ pub(crate) async fn run(common: &Common) -> Result<(), Failure> {
     let targets = session.targets()?;
     let dumb = std::env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb");
     if dumb || !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
-        return Err(Failure::usage("there is no terminal to draw on")
-            .next("machinectl status tells the same once, also to programs: -o json"));
+        return Err(Failure::usage("the dashboard requires an interactive terminal")
+            .next("use machinectl status for a one-time report, with -o json for scripts"));
     }
     let names = targets.iter().map(|target| target.label().to_owned());
     let dashboard = Dashboard::new(&session.context.name, names);
     let (send, news) = mpsc::channel(256);
     let feed = Feed::begin(session, targets, send);
     let failed =
-        |error: std::io::Error| Failure::failed(format!("draw on the terminal: {}", plain(&error)));
-    // It gives the terminal back after a panic, too.
+        |error: std::io::Error| Failure::failed(format!("cannot draw on the terminal: {}", plain(&error)));
+    // This also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init().map_err(failed)?;
     let ended = show(&mut terminal, dashboard, feed, news).await;
     let restored = ratatui::try_restore();
@@ -63,7 +65,8 @@ async fn show(
     mut feed: Feed,
     mut news: Receiver<News>,
 ) -> std::io::Result<()> {
-    // Before the first picture: whoever ends this gets their terminal back.
+    // Install the signal handlers before the first frame, so that the terminal is restored when the
+    // process is signaled.
     let mut ends = [
         signal(SignalKind::terminate())?,
         signal(SignalKind::interrupt())?,
@@ -81,14 +84,14 @@ async fn show(
             _ = interrupted.recv() => return Ok(()),
             _ = hung_up.recv() => return Ok(()),
             event = events.recv() => match event.as_ref().map(keys::meant) {
-                // Nobody can type any more.
+                // `None` means that terminal input has closed.
                 None | Some(Meant::Quit) => return Ok(()),
                 Some(Meant::Wish(wish)) => dashboard.wish(wish),
                 Some(Meant::Nothing) => {}
             },
             Some(heard) = news.recv() => {
                 dashboard.hear(heard, drawn);
-                // What comes meanwhile is in the same picture.
+                // Batch the updates that arrive within one frame interval into a single redraw.
                 let more = async { while let Some(heard) = news.recv().await { dashboard.hear(heard, drawn) } };
                 let _ = tokio::time::timeout(FRAME, more).await;
             }
@@ -98,7 +101,8 @@ async fn show(
     }
 }
 
-/// What is typed. Reading a terminal waits, so a thread of its own does; it goes with the program.
+/// Returns a channel of terminal events. Reading them blocks, so a separate thread does it until
+/// the process exits.
 fn typed() -> Receiver<Event> {
     let (send, events) = mpsc::channel(16);
     std::thread::spawn(move || {

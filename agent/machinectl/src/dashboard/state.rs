@@ -1,4 +1,5 @@
-//! What the dashboard shows, and what keys and answers do to it. Nothing here draws, asks or waits.
+//! The dashboard's state, and how user actions and machine updates change it. This module does no
+//! drawing or I/O.
 
 use machine_config::Role;
 use std::collections::VecDeque;
@@ -7,10 +8,10 @@ use std::time::Instant;
 use machine_plan::stable_text::is_failure_event;
 use machined_proto::v1::{EtcdStatusResponse, Event, LogLine, StatusResponse};
 
-/// The lines that are kept of events and of a log.
+/// How many event or log lines the dashboard keeps.
 pub(super) const KEPT: usize = 1000;
 
-/// Units whose logs are looked at, as machines call them.
+/// The systemd units that the logs view offers.
 pub(super) const UNITS: [&str; 7] = [
     "machined",
     "kubelet",
@@ -21,15 +22,15 @@ pub(super) const UNITS: [&str; 7] = [
     "systemd-networkd",
 ];
 
-/// What the lower half shows of the chosen machine.
+/// The tab that the lower half of the dashboard shows for the selected machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum View {
-    /// Its stages and conditions.
+    /// The machine's reconcile stages and conditions.
     #[default]
     Stages,
     Events,
     Logs,
-    /// etcd's members.
+    /// The status of the etcd members.
     Etcd,
 }
 
@@ -47,17 +48,18 @@ impl View {
     }
 }
 
-/// One machine.
+/// The dashboard's last known state of one machine.
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) name: String,
-    /// The last that it said, also while it is silent.
+    /// The last status received, which is kept while the machine is unreachable.
     pub(super) status: Option<StatusResponse>,
-    /// Since when it has not answered, and why.
+    /// When the machine stopped responding, and the latest error.
     pub(super) silent: Option<(Instant, String)>,
 }
 
-/// What is asked of a machine beside how it is: of one at a time.
+/// The events, log or etcd status that the current tab needs, with the index of the machine to
+/// fetch it from. Only one subscription is active at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Watch {
     Events(usize),
@@ -65,37 +67,37 @@ pub(super) enum Watch {
     Etcd(usize),
 }
 
-/// What was heard.
+/// New data or an error that a background task sends to the dashboard.
 #[derive(Debug)]
 pub(super) enum News {
     Status(usize, Box<StatusResponse>),
     Silent(usize, String),
-    /// What is watched begins, or begins anew: what was shown of it is gone.
+    /// The subscription has started or restarted, so its earlier lines are discarded.
     Begins,
     Event(Event),
     Line(LogLine),
     Etcd(Box<EtcdStatusResponse>),
-    /// Why what is watched cannot be had now.
+    /// The subscription failed, with the reason.
     Broken(String),
 }
 
-/// What a person wants.
+/// A navigation action that the user requested with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wish {
-    /// The machine so many places on.
+    /// Moves the machine selection by this many rows.
     Machine(isize),
     View(View),
     NextView,
     ViewBefore,
-    /// The unit so many places on.
+    /// Moves the unit selection of the logs tab by this many entries.
     Unit(isize),
-    /// So many lines towards the end, or back.
+    /// Scrolls down by this many lines, or up if negative.
     Scroll(isize),
-    /// To the newest line.
+    /// Jumps to the newest line.
     End,
 }
 
-/// All of it.
+/// Everything that the dashboard displays, including the user's selection and scroll position.
 #[derive(Debug)]
 pub(super) struct Dashboard {
     pub(super) context: String,
@@ -103,20 +105,21 @@ pub(super) struct Dashboard {
     pub(super) chosen: usize,
     pub(super) view: View,
     unit: usize,
-    /// Lines back from the end; for stages and etcd on from the beginning.
+    /// The scroll offset in lines: from the end for events and logs, and from the top for stages
+    /// and etcd.
     pub(super) scrolled: usize,
     pub(super) lines: VecDeque<Line>,
     pub(super) etcd: Option<EtcdStatusResponse>,
     pub(super) broken: Option<String>,
-    /// Whether what is watched has been answered, if only by nothing.
+    /// Whether the machine has accepted the subscription, even if it has sent no lines yet.
     pub(super) begun: bool,
 }
 
-/// A line of events or of a log.
+/// An event or log line in the dashboard's scrollback.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) time_ms: i64,
-    /// Whether something went wrong by it.
+    /// Whether the line reports a failure.
     pub(super) bad: bool,
     pub(super) text: String,
 }
@@ -150,7 +153,7 @@ impl Dashboard {
         self.machines.get(self.chosen)
     }
 
-    /// What has to be asked for what is shown.
+    /// Returns the subscription that the current tab needs, if any.
     pub(super) fn watch(&self) -> Option<Watch> {
         match self.view {
             View::Stages => None,
@@ -160,7 +163,8 @@ impl Dashboard {
         }
     }
 
-    /// Who knows of etcd: the chosen machine, or else one that answers. Workers have no member.
+    /// Returns the index of a machine to query for etcd status: the selected machine if possible,
+    /// or else any that responds. Workers are skipped, because they run no etcd member.
     fn member(&self) -> Option<usize> {
         let knows = |at: &usize| {
             let machine = &self.machines[*at];
@@ -172,7 +176,7 @@ impl Dashboard {
         chosen.into_iter().chain(0..self.machines.len()).find(knows)
     }
 
-    /// Does what a person wants.
+    /// Applies a user action to the dashboard state.
     pub(super) fn wish(&mut self, wish: Wish) {
         let before = self.watch();
         match wish {
@@ -193,7 +197,8 @@ impl Dashboard {
             }
             Wish::Unit(_) => {}
             Wish::Scroll(step) => {
-                // Towards the end is forwards from the beginning, and backwards from the end.
+                // Events and logs count their offset from the end, so the direction is reversed for
+                // them.
                 let step = if self.shows_newest() { -step } else { step };
                 self.scrolled = self.scrolled.saturating_add_signed(step).min(KEPT);
             }
@@ -204,7 +209,7 @@ impl Dashboard {
         }
     }
 
-    /// Whether the newest is at the end, and shown first.
+    /// Whether the current tab starts at its newest line and counts its scroll offset from the end.
     pub(super) fn shows_newest(&self) -> bool {
         matches!(self.view, View::Events | View::Logs)
     }
@@ -224,7 +229,7 @@ impl Dashboard {
         self.begun = false;
     }
 
-    /// Takes in what was heard.
+    /// Applies an update from the background tasks to the dashboard state.
     pub(super) fn hear(&mut self, news: News, now: Instant) {
         match news {
             News::Status(at, status) => {
@@ -262,14 +267,15 @@ impl Dashboard {
     }
 
     fn push(&mut self, mut line: Line) {
-        // A log may hold anything, and must not drive the terminal it is shown on.
+        // Replace control characters, so that log content cannot send escape sequences to the
+        // terminal.
         line.text = line.text.replace(|c: char| c.is_control(), " ");
         self.broken = None;
         self.lines.push_back(line);
         if self.lines.len() > KEPT {
             self.lines.pop_front();
         }
-        // Who reads older lines keeps them before their eyes.
+        // Keep the visible lines in place while the user has scrolled back.
         if self.scrolled > 0 {
             self.scrolled = (self.scrolled + 1).min(KEPT);
         }

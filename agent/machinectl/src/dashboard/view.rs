@@ -1,4 +1,4 @@
-//! How it looks. Pure: the same state and moment give the same picture.
+//! Draws the dashboard. Drawing is pure: the same state and time always produce the same frame.
 
 mod detail;
 mod machines;
@@ -14,13 +14,13 @@ use ratatui::text::{Line, Span};
 use super::state::{Dashboard, View};
 use crate::commands::{latest_rollout, rollout_line};
 
-/// Below this nothing can be read.
+/// The minimum terminal size, in columns and rows, at which the dashboard is readable.
 const SMALLEST: (u16, u16) = (40, 10);
 
-/// How things stand out.
+/// The text styles that the dashboard uses for healthy, pending and failed states.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Look {
-    /// Where nobody wants colours, weight alone tells.
+    /// Whether to use colors. Without them, states differ only by bold and dim text.
     pub(super) colour: bool,
 }
 
@@ -51,15 +51,15 @@ impl Look {
     }
 }
 
-/// Draws everything.
+/// Draws the whole dashboard: the title, machine table, tab bar, detail pane and key help.
 pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, look: Look, now: Instant) {
     let area = frame.area();
     if area.width < SMALLEST.0 || area.height < SMALLEST.1 {
-        let told = format!("{}x{} at least; q quits", SMALLEST.0, SMALLEST.1);
+        let told = format!("terminal too small: need {}x{}; q quits", SMALLEST.0, SMALLEST.1);
         frame.render_widget(Line::from(told), area);
         return;
     }
-    // The machines take what they need, up to half of it.
+    // The machine table takes as many rows as it needs, up to half of the screen.
     let needed = u16::try_from(dashboard.machines.len()).unwrap_or(u16::MAX);
     let rows = needed.saturating_add(1).min(area.height / 2);
     let parts = Layout::vertical([
@@ -88,7 +88,7 @@ fn heading(dashboard: &Dashboard, look: Look) -> Line<'static> {
         Span::raw(format!("  {}", counted(machines.len(), "machine"))),
     ]);
     if silent > 0 {
-        line.push_span(Span::styled(format!("  {silent} silent"), look.bad()));
+        line.push_span(Span::styled(format!("  {silent} unreachable"), look.bad()));
     }
     if wrong > 0 {
         let told = format!("  {}", counted(wrong, "condition"));
@@ -124,7 +124,7 @@ fn views(dashboard: &Dashboard, look: Look) -> Line<'static> {
         line.push_span(Span::styled(format!(" {} {name} ", number + 1), style));
     }
     if dashboard.view == View::Logs {
-        line.push_span(Span::raw(format!("  of {}", dashboard.unit())));
+        line.push_span(Span::raw(format!("  unit: {}", dashboard.unit())));
     }
     line
 }
@@ -137,7 +137,7 @@ fn help(dashboard: &Dashboard, area: Rect, look: Look) -> Line<'static> {
     if dashboard.shows_newest() && dashboard.scrolled > 0 {
         keys.push("End newest");
     }
-    // What does not fit is left out whole.
+    // Omit the key hints that do not fit, rather than cutting one off.
     let mut text = String::new();
     for key in keys {
         let longer = format!("{text}{key}   ");

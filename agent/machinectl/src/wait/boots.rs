@@ -1,4 +1,4 @@
-//! A machine that goes down and comes back.
+//! Waits for a machine to go down or reboot, and reports the progress of its drain.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -12,7 +12,8 @@ use crate::session::Session;
 use crate::target::Target;
 use crate::time;
 
-/// Waits until a machine is in another boot than before, and well there. `down` is told once it has gone down.
+/// Waits until the machine has rebooted and is ready. `before` holds the previous boot ID, and a
+/// flag that is set once the machine has gone down.
 pub async fn rebooted(
     session: &Session,
     target: &Target,
@@ -28,7 +29,7 @@ pub async fn rebooted(
         .map(drop)
 }
 
-/// The same, whether it is well there or not.
+/// Waits until the machine reports a new boot ID, whether or not it is healthy.
 pub async fn restarted(
     session: &Session,
     target: &Target,
@@ -57,10 +58,11 @@ pub async fn restarted(
                     down.set(true);
                     return Ok(());
                 }
-                Ok(_) => progress.tell("boot", "it has not gone down yet"),
+                Ok(_) => progress.tell("boot", "the machine has not gone down yet"),
                 Err(failure) if failure.kind == Kind::Usage => return Err(failure),
                 Err(failure) => {
-                    // An agent that was only restarted goes on with the order, and counts its events anew.
+                    // If only the agent restarted, it resumes the operation and numbers its events
+                    // from the start again.
                     heard = 0;
                     down.set(true);
                     progress.tell("connection", &failure.message);
@@ -72,23 +74,25 @@ pub async fn restarted(
     match tokio::time::timeout(timeout, anew).await {
         Ok(ended) => ended?,
         Err(_) if !down.get() => {
-            let message = format!("{target}: has not gone down within {}", time::span(timeout));
+            let message = format!("{target}: the machine did not go down within {}", time::span(timeout));
             return Err(Failure::unreachable(message)
-                .next("machinectl events says whether it was called off, and why"));
+                .next("check whether the operation was canceled, and why, with: machinectl events"));
         }
         Err(_) => {
-            let message = format!("{target}: not booted within {}", time::span(timeout));
-            return Err(Failure::unreachable(message).next("look at its console"));
+            let message = format!("{target}: the machine did not come back from its reboot within {}", time::span(timeout));
+            return Err(Failure::unreachable(message).next("check the machine's console"));
         }
     }
-    progress.tell("boot", "a new one");
+    progress.tell("boot", "the machine has rebooted");
     Ok(())
 }
 
-/// For so many questions in a row a machine has to be silent: an agent that is only restarted is back before.
+/// How many consecutive polls must fail before a machine counts as down. An agent that merely
+/// restarts responds again sooner.
 const SILENT: u32 = 6;
 
-/// Waits until a machine has gone down by this order, after which it knows none of its clients.
+/// Waits until the machine has gone down for the reset with the ID `order`. After a reset the
+/// machine no longer accepts its previous clients.
 pub async fn gone(
     session: &Session,
     target: &Target,
@@ -104,7 +108,8 @@ pub async fn gone(
                 let status = link
                     .call("status", link.machine().status(StatusRequest {}))
                     .await?;
-                // After the status: an order that has ended has said why.
+                // Read the events after the status, so that an operation that has ended has already
+                // logged its reason.
                 Ok::<_, Failure>((status, orders(&link, &mut heard, progress).await))
             };
             match asked.await {
@@ -121,13 +126,13 @@ pub async fn gone(
                         .filter(|stage| stage.name == "order" && !stage.message.is_empty());
                     stage.for_each(|stage| progress.tell("order", &stage.message));
                 }
-                // It has a config again, from a seed or a URL.
+                // The machine is already back with a config from a seed or a URL.
                 Ok((status, None)) if status.order.is_none() && silent > 0 => break,
                 Ok(_) => {
                     return Err(Failure::failed(format!(
-                        "{target}: {order} is not being carried out any more"
+                        "{target}: operation {order} is no longer in progress, but the machine did not go down"
                     ))
-                    .next("machinectl status, machinectl events"));
+                    .next("find the cause with machinectl status and machinectl events"));
                 }
                 Err(_) => (heard, silent) = (0, silent + 1),
             }
@@ -139,28 +144,31 @@ pub async fn gone(
         .await
         .unwrap_or_else(|_| {
             let message = format!(
-                "{target}: has not gone down within {}; {order} goes on",
+                "{target}: the machine did not go down within {}; operation {order} is still in progress",
                 time::span(timeout)
             );
             Err(Failure::unreachable(message).next(
-                "machinectl status says what it waits for, and machinectl cancel calls it off",
+                "see what the machine is waiting for with machinectl status, or cancel the operation with machinectl cancel",
             ))
         })
 }
 
-/// Tells what comes of an order to go down, and ends where the machine stays: it says nothing of its order itself but that.
+/// Prints the new progress events of an operation that takes the machine down. Returns the reason
+/// if the operation was abandoned, which is the only event that the machine logs about the
+/// operation itself.
 async fn orders(link: &Link, heard: &mut u64, progress: &mut Progress) -> Option<String> {
     let request = EventsRequest {
         from: *heard,
         follow: false,
     };
-    // One that tells no events is waited for all the same.
+    // If the events cannot be read, keep waiting without them.
     let mut events = link.machine().events(request).await.ok()?.into_inner();
     let (first, mut new) = (*heard == 0, Vec::new());
     while let Ok(Some(event)) = events.message().await {
         *heard = event.number + 1;
         match event.kind.as_str() {
-            // The order itself: what was before is of earlier ones.
+            // This is the audit event of the request itself, so all earlier events belong to
+            // earlier operations.
             "audit" if first => new.clear(),
             "order" => new.push(event),
             _ => {}
@@ -178,5 +186,6 @@ async fn orders(link: &Link, heard: &mut u64, progress: &mut Progress) -> Option
     None
 }
 
-/// For whom a machine stays that is to go down.
-const GOES_ON: &str = "--budget-timeout waits longer for refused evictions; --drain-timeout 60s on its own goes down regardless; --force evicts no pod";
+/// The hint for a machine that stayed up because its drain did not finish.
+const GOES_ON: &str = "--budget-timeout waits longer for evictions that a PodDisruptionBudget blocks; --drain-timeout \
+ 60s on its own takes the machine down regardless; --force skips evicting pods";

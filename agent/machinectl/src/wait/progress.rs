@@ -8,7 +8,7 @@ use machined_proto::v1::StatusResponse;
 use super::is_node;
 use crate::time;
 
-/// After this long without a line, a wait prints what it is still waiting for.
+/// How long a wait may go without output before it prints what it is still waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Prints state changes, each with the time since the command started.
@@ -21,12 +21,12 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Counts the time from now. `name` starts every line.
+    /// Creates a progress printer that measures time from now and starts each line with `name`.
     pub fn new(name: &str) -> Self {
         Self::since(name, Instant::now())
     }
 
-    /// Counts the time from `began`.
+    /// Creates a progress printer that measures time from `started`.
     pub fn since(name: &str, began: Instant) -> Self {
         Self {
             name: name.to_owned(),
@@ -36,12 +36,12 @@ impl Progress {
         }
     }
 
-    /// Records a state without printing it.
+    /// Records the state of `subject` without printing it, so that only later changes are printed.
     pub fn knows(&mut self, thing: &str, state: &str) {
         self.shown.insert(thing.to_owned(), state.to_owned());
     }
 
-    /// Prints one line if it differs from the last one about the same thing.
+    /// Prints the state of `subject` if it has changed since it was last printed or recorded.
     pub fn tell(&mut self, thing: &str, state: &str) {
         if self.shown.get(thing).is_some_and(|shown| shown == state) {
             return;

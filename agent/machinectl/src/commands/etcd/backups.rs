@@ -1,4 +1,5 @@
-//! `etcd backups`: what machines have copied by themselves, and one of those for whoever wants it.
+//! The `etcd backups` command, which lists the automatic etcd backups on the machines and downloads
+//! a backup by name.
 
 use std::time::Instant;
 
@@ -98,7 +99,8 @@ fn shape(node: &str, one: &EtcdBackupInfo) -> serde_json::Value {
     })
 }
 
-/// Who has a copy of this name, of the machines that are meant, and then of all that are known.
+/// Finds a machine that has the named backup. Searches the selected targets first, then every other
+/// machine in the context.
 pub(super) async fn find(session: &Session, name: &str) -> Result<(Link, EtcdBackupInfo), Failure> {
     let mut asked = Vec::new();
     let mut silent = None;
@@ -117,9 +119,9 @@ pub(super) async fn find(session: &Session, name: &str) -> Result<(Link, EtcdBac
         asked.push(target);
     }
     let none = Failure::usage(format!(
-        "no machine that answers has a backup called {name}"
+        "no reachable machine has an etcd backup named {name}"
     ));
-    let none = none.next("machinectl etcd backups lists what there is");
+    let none = none.next("list the available backups: machinectl etcd backups");
     Err(match silent {
         Some(failure) => Failure {
             message: format!("{}; {}", none.message, failure.message),
@@ -129,7 +131,8 @@ pub(super) async fn find(session: &Session, name: &str) -> Result<(Link, EtcdBac
     })
 }
 
-/// Gives all of it to `write`, and says what came once it is what the machine has proven.
+/// Downloads a backup into `write` and checks it against the digest that the machine recorded when
+/// it verified the backup. Returns the size and digest as text.
 pub(super) async fn get(
     common: &Common,
     link: &Link,
@@ -146,10 +149,10 @@ pub(super) async fn get(
         Ok(format!("{size} bytes, sha256 {digest}"))
     } else {
         Err(Failure::failed(format!(
-            "{}: {} is not what was proven any more: its disk may be bad; nothing is kept",
+            "{}: etcd backup {} no longer matches its verified checksum, so the machine's disk may be failing; the download was discarded",
             link.target(),
             told.name
         ))
-        .next("take another one: machinectl etcd backups"))
+        .next("choose another backup: machinectl etcd backups"))
     }
 }

@@ -1,4 +1,4 @@
-//! `etcd status`, `health`, `alarms`, `defrag`.
+//! The etcd maintenance commands: `etcd status`, `etcd health`, `etcd alarms` and `etcd defrag`.
 
 use machined_proto::v1::{
     EtcdAlarmsRequest, EtcdDefragmentRequest, EtcdMemberStatus, EtcdStatusRequest,
@@ -17,7 +17,7 @@ const MIB: u64 = 1 << 20;
 
 async fn asked(session: &Session, verb: &str) -> Result<EtcdStatusResponse, Failure> {
     let call = async |mut machine: super::Machine| machine.etcd_status(EtcdStatusRequest {}).await;
-    // One that has lost its disk knows nobody: another may know more.
+    // A machine that has lost its disk reports no members, so try another machine.
     let knows = |response: &EtcdStatusResponse| !response.members.is_empty();
     Ok(any(session, verb, call, knows).await?.1)
 }
@@ -31,7 +31,7 @@ pub(super) async fn status(session: &Session, output: Output) -> Result<(), Fail
         ];
         let mut text = table(&header, response.members.iter().map(row));
         if !response.unread.is_empty() {
-            text.push_str(&format!("nothing can be read: {}\n", response.unread));
+            text.push_str(&format!("cannot read from etcd: {}\n", response.unread));
         }
         text
     })
@@ -60,7 +60,7 @@ fn row(status: &EtcdMemberStatus) -> Vec<String> {
     ]
 }
 
-/// As people read them.
+/// Formats a byte count in MiB with one decimal place, such as `1.5 MiB`.
 pub(crate) fn mebibytes(bytes: u64) -> String {
     format!("{}.{} MiB", bytes / MIB, bytes % MIB * 10 / MIB)
 }
@@ -100,7 +100,7 @@ pub(super) async fn health(session: &Session, output: Output) -> Result<(), Fail
     match output.format {
         Format::Table => {
             let mut text = match response.findings.as_slice() {
-                [] => format!("{} members: all well\n", response.members.len()),
+                [] => format!("all {} etcd members are healthy\n", response.members.len()),
                 findings => {
                     let rows = findings
                         .iter()
@@ -117,8 +117,8 @@ pub(super) async fn health(session: &Session, output: Output) -> Result<(), Fail
     }
     match response.findings.len() {
         0 => Ok(()),
-        1 => Err(Failure::failed("1 check failed")),
-        count => Err(Failure::failed(format!("{count} checks failed"))),
+        1 => Err(Failure::failed("1 etcd health check failed")),
+        count => Err(Failure::failed(format!("{count} etcd health checks failed"))),
     }
 }
 
@@ -142,7 +142,7 @@ pub(super) async fn alarms(session: &Session, args: &AlarmsArgs) -> Result<(), F
         [] => "no alarms\n".to_owned(),
         alarms => {
             let state = if request.disarm {
-                "taken back"
+                "disarmed"
             } else {
                 "raised"
             };
@@ -169,7 +169,8 @@ pub(super) async fn defrag(common: &Common, session: &Session, force: bool) -> R
     let call =
         async move |mut machine: super::Machine| machine.etcd_defragment(request.clone()).await;
     let (link, mut stream) = any(session, verb, call, |_| true).await?;
-    // A member may be silent for minutes; the machine itself ends what takes too long.
+    // No timeout here: defragmenting a member can take minutes without output, and the machine
+    // enforces its own limit.
     while let Some(told) = stream
         .message()
         .await

@@ -1,4 +1,5 @@
-//! `etcd leave`, `join`, `recover`.
+//! The commands that start an etcd operation on one machine: `etcd leave`, `etcd join` and `etcd
+//! recover`.
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
@@ -26,13 +27,14 @@ use crate::session::Session;
 use crate::time;
 use machine_plan::snapshot::{Checked, Encrypted, encrypted};
 
-/// What is sent at once.
+/// The size in bytes of each snapshot chunk that is read or uploaded.
 const PART: usize = 256 << 10;
 
-/// The slowest way that is waited for.
+/// The slowest upload rate that the timeout for sending a snapshot allows for.
 const BYTES_A_SECOND: u64 = 256 << 10;
 
-/// The machine asks each member first, and waits for those that are silent.
+/// Extra time for a recovery request, because the machine first queries every etcd member and waits
+/// for the unreachable ones.
 const SURVEY: Duration = Duration::from_secs(90);
 
 pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Result<(), Failure> {
@@ -44,11 +46,11 @@ pub(super) async fn leave(session: &Session, discard: bool, force: bool) -> Resu
     let order = link.call(verb, call).await?.order;
     let (node, said) = (target.label(), session.said(&target));
     let then = if discard {
-        command!("it joins anew: machinectl status --wait -n {}", said)
+        command!("the machine will rejoin etcd with empty data. Follow it with: machinectl status --wait -n {}", said)
     } else {
-        command!("it stays out until: machinectl etcd join -n {}", said)
+        command!("the machine stays out of etcd until you run: machinectl etcd join -n {}", said)
     };
-    files::print(&format!("{node}: ordered as {order}; {then}\n"))
+    files::print(&format!("{node}: etcd leave requested ({order}); {then}\n"))
 }
 
 pub(super) async fn join(session: &Session) -> Result<(), Failure> {
@@ -59,7 +61,7 @@ pub(super) async fn join(session: &Session) -> Result<(), Failure> {
     link.call(verb, machine.etcd_join(EtcdJoinRequest {}))
         .await?;
     let status = command!("machinectl status --wait -n {}", session.said(&target));
-    files::print(&format!("{}: it joins: {status}\n", target.label()))
+    files::print(&format!("{}: joining etcd. Follow it with: {status}\n", target.label()))
 }
 
 pub(super) async fn recover(
@@ -104,7 +106,7 @@ pub(super) async fn recover(
         )));
     }
     if args.dry_run {
-        return files::print("nothing is done: say it again without --dry-run\n");
+        return files::print("dry run: nothing was changed. To recover etcd, run the command again without --dry-run\n");
     }
     let limit = limit + Duration::from_secs(real.bytes / BYTES_A_SECOND);
     let parts = snapshot.as_mut().map(Snapshot::parts).transpose()?;
@@ -115,7 +117,7 @@ pub(super) async fn recover(
     let ordered = send(&link, limit, real, parts).await?;
     let status = command!("machinectl status --wait -n {}", session.said(&target));
     let (node, order) = (target.label(), ordered.order);
-    files::print(&format!("{node}: ordered as {order}: {status}\n"))
+    files::print(&format!("{node}: etcd recovery requested ({order}). Follow it with: {status}\n"))
 }
 
 async fn send(
@@ -133,14 +135,15 @@ async fn send(
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(link.told(verb, &status)),
         Err(_) => Err(Failure::unreachable(format!(
-            "{}: {verb}: no answer within {}",
+            "{}: {verb}: no response within {}",
             link.target(),
             time::span(limit)
         ))),
     }
 }
 
-/// What shows the machine whether its keys open what is in it.
+/// Extracts encrypted Secrets from a snapshot, so that the machine can check whether its keys
+/// decrypt them.
 fn locked(file: &File) -> Vec<EncryptedSecret> {
     let read = encrypted(|at, length| {
         let mut part = vec![0; length];
@@ -154,13 +157,13 @@ fn locked(file: &File) -> Vec<EncryptedSecret> {
     match read {
         Ok(found) => found.into_iter().map(told).collect(),
         Err(why) => {
-            crate::tell!("which keys its Secrets want is not known: {why}");
+            crate::tell!("cannot determine which encryption keys the snapshot's Secrets need: {why}");
             Vec::new()
         }
     }
 }
 
-/// A snapshot that was found whole.
+/// An open etcd snapshot file whose checksum has been verified.
 struct Snapshot {
     file: File,
     sha256: String,
@@ -170,7 +173,8 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    /// A file, or where there is none of that name, what a machine has kept under it.
+    /// Opens the snapshot file at `path`. If no such file exists and `path` is a backup name,
+    /// downloads that backup from a machine.
     async fn find(
         common: &Common,
         session: &Session,
@@ -182,8 +186,8 @@ impl Snapshot {
             return Self::open(path, identity);
         };
         let (link, told) = backups::find(session, name).await?;
-        let failed = |e: std::io::Error| Failure::failed(format!("keep {name} for a moment: {e}"));
-        // It has no name: nothing is left of it, whatever becomes of this process.
+        let failed = |e: std::io::Error| Failure::failed(format!("cannot store backup {name} in a temporary file: {e}"));
+        // The temporary file is unnamed, so nothing is left behind even if this process is killed.
         let mut file = tempfile::tempfile().map_err(failed)?;
         let write = |part: &[u8]| file.write_all(part).map_err(failed);
         backups::get(common, &link, &told, write).await?;
@@ -192,13 +196,13 @@ impl Snapshot {
     }
 
     fn open(path: &Path, identity: Option<&Path>) -> Result<Self, Failure> {
-        let failed = |e: std::io::Error| Failure::usage(format!("read {}: {e}", path.display()));
+        let failed = |e: std::io::Error| Failure::usage(format!("cannot read {}: {e}", path.display()));
         let file = File::open(path).map_err(failed)?;
         Self::of(age::plain(file, path, identity)?, path)
     }
 
     fn of(mut file: File, path: &Path) -> Result<Self, Failure> {
-        let failed = |e: std::io::Error| Failure::usage(format!("read {}: {e}", path.display()));
+        let failed = |e: std::io::Error| Failure::usage(format!("cannot read {}: {e}", path.display()));
         let (mut checked, mut whose) = (Checked::default(), Whose::default());
         let mut part = vec![0; PART];
         loop {
@@ -212,7 +216,7 @@ impl Snapshot {
         let bytes = checked.size();
         let sha256 = checked
             .finish()
-            .map_err(|_| Failure::usage(format!("{} is no whole snapshot", path.display())))?;
+            .map_err(|_| Failure::usage(format!("{} is not a complete etcd snapshot", path.display())))?;
         Ok(Self {
             sha256,
             bytes,
@@ -222,9 +226,10 @@ impl Snapshot {
         })
     }
 
-    // What cannot be read is left out: the machine finds that it is not all, and does nothing.
+    // Streams the snapshot in chunks. A read error ends the stream early; the machine then detects
+    // the incomplete upload and changes nothing.
     fn parts(&mut self) -> Result<impl Stream<Item = Vec<u8>> + Send + 'static, Failure> {
-        let failed = |e: std::io::Error| Failure::failed(format!("read the snapshot: {e}"));
+        let failed = |e: std::io::Error| Failure::failed(format!("cannot read the snapshot: {e}"));
         self.file.rewind().map_err(failed)?;
         let file = self.file.try_clone().map_err(failed)?;
         Ok(stream::unfold(file, async |mut file| {

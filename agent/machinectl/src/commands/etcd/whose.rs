@@ -1,35 +1,39 @@
-//! Whose a snapshot is: the API server's authority, which every namespace of a cluster has in a ConfigMap. That lies in the database as
-//! it was written, unless the cluster encrypts ConfigMaps: then it is not known.
+//! Identifies the cluster that an etcd snapshot belongs to by scanning it for the Kubernetes CA.
+//!
+//! Every namespace has the CA in its `kube-root-ca.crt` ConfigMap, which etcd stores as plain text.
+//! If the cluster encrypts ConfigMaps, no CA is found.
 
 use std::collections::BTreeSet;
 
 use machine_pki::inspect;
 use memchr::memmem;
 
-/// The end of its key in etcd.
+/// The end of the etcd key of the `kube-root-ca.crt` ConfigMap.
 const KEY: &[u8] = b"/kube-root-ca.crt";
-/// How an object begins, close behind its key.
+/// The magic bytes that start a serialized Kubernetes object, shortly after its etcd key.
 const OBJECT: &[u8] = b"k8s\0";
 const CLOSE: usize = 48;
 const BEGIN: &[u8] = b"-----BEGIN CERTIFICATE-----";
 const END: &[u8] = b"-----END CERTIFICATE-----";
 
-/// How far the authorities reach behind the key: ten or so.
+/// How many bytes are searched for CA certificates, from the start of the etcd key. This fits about
+/// ten certificates.
 const WINDOW: usize = 16 << 10;
 
-/// There are more namespaces than authorities.
+/// The scan stops after finding this many distinct CAs. The ConfigMap repeats in every namespace,
+/// so real clusters have far fewer CAs than matches.
 const MOST: usize = 16;
 
-/// Looks through a database that comes in parts.
+/// Scans an etcd database, chunk by chunk, for the cluster's CA certificates.
 #[derive(Default)]
 pub struct Whose {
-    /// From the last key on that may not be whole.
+    /// The unscanned end of the data, in which a key or its value may still be incomplete.
     left: Vec<u8>,
     found: BTreeSet<String>,
 }
 
 impl Whose {
-    /// The next part, of any length.
+    /// Scans the next chunk of the database. Chunks may have any length.
     pub fn push(&mut self, part: &[u8]) {
         self.left.extend_from_slice(part);
         let sure = self.left.len().saturating_sub(WINDOW);
@@ -37,13 +41,13 @@ impl Whose {
         self.left.drain(..sure);
     }
 
-    /// SHA-256 of the authorities' public keys, hexadecimal.
+    /// Finishes the scan and returns the hex SHA-256 digest of each CA's public key.
     pub fn finish(mut self) -> Vec<String> {
         self.look(self.left.len());
         self.found.into_iter().collect()
     }
 
-    /// At keys that begin before this place.
+    /// Collects the CA certificates of all ConfigMap keys that start before offset `limit`.
     fn look(&mut self, sure: usize) {
         let reach = self.left.len().min(sure + KEY.len() - 1);
         for at in memmem::find_iter(&self.left[..reach], KEY) {
@@ -56,7 +60,8 @@ impl Whose {
                 continue;
             };
             let mut rest = &behind[object..];
-            // One after the other: what comes later is another object's.
+            // Accept only consecutive certificates: a certificate after a gap belongs to another
+            // object.
             let mut gap = rest.len();
             while let Some(begin) = memmem::find(&rest[..rest.len().min(gap)], BEGIN)
                 && let Some(end) = memmem::find(&rest[begin..], END)

@@ -1,4 +1,5 @@
-//! New configs against each other, and against those that are there.
+//! Checks newly generated machine configs against each other and against the configs already in the
+//! output directory.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,7 +12,8 @@ use crate::args::GenConfigArgs;
 use crate::failure::Failure;
 use crate::files;
 
-/// What may not be meant is said once, whichever config says it.
+/// Prints the warnings for the generated configs. A warning that applies to several configs is
+/// printed once.
 pub(super) fn warn(args: &GenConfigArgs, members: Option<String>, documents: &[NodeDocuments]) {
     let configs = documents
         .iter()
@@ -26,8 +28,7 @@ pub(super) fn warn(args: &GenConfigArgs, members: Option<String>, documents: &[N
         .peekable();
     if named.peek().is_some() && named.all(ipv6) && args.service_subnet.is_none() {
         said.insert(
-            "pods and services get IPv4 addresses; for machines that have IPv6 alone say --pod-subnet \
-             fd00:10:244::/56 --service-subnet fd00:10:96::/112"
+            "pods and services will get IPv4 addresses; for IPv6-only machines, pass --pod-subnet fd00:10:244::/56 --service-subnet fd00:10:96::/112"
                 .to_owned(),
         );
     }
@@ -36,8 +37,8 @@ pub(super) fn warn(args: &GenConfigArgs, members: Option<String>, documents: &[N
     }
 }
 
-/// Everybody asks at the endpoint, and an API server listens on one port alone. Where there are several, their configs
-/// tell of it.
+/// Warns if the endpoint points at the only control plane but not at the API server's port. With
+/// several control planes, config validation gives the warning.
 pub(super) fn endpoint(text: &str, machines: &[(String, Role, IpAddr)]) {
     let Ok(endpoint) = text.parse::<Endpoint>() else {
         return;
@@ -46,39 +47,42 @@ pub(super) fn endpoint(text: &str, machines: &[(String, Role, IpAddr)]) {
     let servers = machines
         .iter()
         .filter(|(_, role, _)| *role == Role::ControlPlane);
-    // One on this workstation is reached through a port of its own.
+    // A control plane on a loopback address is reached through a forwarded port, so any port is
+    // valid.
     if let [(name, _, ip)] = servers.collect::<Vec<_>>()[..]
         && endpoint.ip() == Some(*ip)
         && !ip.is_loopback()
         && endpoint.port() != port
     {
         crate::tell!(
-            "warning: the endpoint {endpoint} leads to {name}, which serves the Kubernetes API on {port} alone"
+            "warning: the endpoint {endpoint} points at {name}, which serves the Kubernetes API only on port {port}"
         );
     }
 }
 
-/// No patch gives one name or address to two machines.
+/// Fails if two configs have the same name or address, for example because one patch set it for
+/// both.
 fn apart(one: &Bundle, other: &Bundle) -> Result<(), Failure> {
     let clash = machine_config::clashes(&one.config, &other.config);
     match clash.first() {
         Some(what) => Err(Failure::usage(format!(
-            "{what} would be that of {} and of {}",
+            "{what} would be assigned to both {} and {}",
             one.config.hostname(),
             other.config.hostname()
         ))
-        .next("give each machine its own: --patch NAME=FILE is for one of them")),
+        .next("give each machine a unique value; --patch NAME=FILE patches a single machine")),
         None => Ok(()),
     }
 }
 
 pub(super) fn at_virtual_ip(name: &str) -> Failure {
-    Failure::usage(format!("{name} is at the virtual IP"))
-        .next("it is an address that no machine has: control planes hold it by turns")
+    Failure::usage(format!("machine {name} has the same address as the virtual IP"))
+        .next("choose an unused address for the virtual IP: it moves between the control planes on failover")
 }
 
-/// Machines at addresses that the cluster gives to others, and more nodes than its range has parts for. A new cluster
-/// is refused for it; one that is there may not be able to change.
+/// Checks that no machine address is inside the pod or service subnet, and that the pod subnet is
+/// large enough for all nodes. A problem is an error if `strict` is set, as for a new cluster, and
+/// otherwise a warning, because an existing cluster may be unable to change its subnets.
 pub(super) fn have_room(
     machines: &[(String, Role, IpAddr)],
     new: &[NodeDocuments],
@@ -104,30 +108,30 @@ pub(super) fn have_room(
         if let Some((whose, nets)) = ranges.iter().find(inside) {
             let nets: Vec<_> = nets.iter().map(ToString::to_string).collect();
             found.push(format!(
-                "{name} is at {ip}, and {} is for {whose}",
+                "the address {ip} of machine {name} is inside {}, the subnet for {whose}",
                 nets.join(",")
             ));
         }
         if *role != Role::ControlPlane && config.control_plane_endpoint().ip() == Some(*ip) {
-            // It may have a load balancer, too.
-            crate::tell!("warning: the endpoint leads to {name}, which serves no Kubernetes API");
+            // Only a warning, because the machine may also run a load balancer.
+            crate::tell!("warning: the endpoint points at {name}, which does not serve the Kubernetes API");
         }
     }
     let nodes = new.iter().filter(|node| node.role.has_node()).count();
     let given = config.network_addon().needs_node_subnets();
     for net in config.pod_subnets().iter().filter(|_| given) {
-        // What the controller manager gives each node where it is told nothing else.
+        // The controller manager's default prefix length for each node's pod subnet.
         let part: u8 = if net.addr().is_ipv4() { 24 } else { 64 };
         let parts = 1_usize << part.saturating_sub(net.prefix_len()).min(16);
         if nodes > parts {
             found.push(format!(
-                "the pod subnet {net} has room for {parts} nodes, a /{part} each, and there are {nodes}"
+                "the pod subnet {net} is too small for {nodes} nodes: it fits {parts} nodes with a /{part} each"
             ));
         }
     }
     match found.first() {
         Some(first) if refuses => Err(Failure::usage(first.clone()).next(
-            "--pod-subnet and --service-subnet name other ranges; --force takes it as it is",
+            "choose other ranges with --pod-subnet and --service-subnet, or pass --force to keep these",
         )),
         _ => {
             for text in found {
@@ -138,13 +142,13 @@ pub(super) fn have_room(
     }
 }
 
-/// The configs in a folder, by name.
+/// Reads the valid machine configs in a directory, sorted by file name.
 pub(in crate::commands) fn configs(folder: &Path) -> impl Iterator<Item = (PathBuf, Bundle)> {
     let there = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let mut there: Vec<_> = there.map(|entry| entry.path()).collect();
     there.sort();
     there.into_iter().filter_map(|path| {
-        // Opening a pipe would wait for whoever writes to it.
+        // Skip anything but regular files: opening a FIFO would block until it has a writer.
         if path.extension().is_none_or(|kind| kind != "yaml") || !path.is_file() {
             return None;
         }
@@ -153,7 +157,8 @@ pub(in crate::commands) fn configs(folder: &Path) -> impl Iterator<Item = (PathB
     })
 }
 
-/// A config of the cluster in a folder, one of a control plane if there is any: what new machines are to be like.
+/// Finds an existing config of this cluster in `folder` to use as the template for new machines.
+/// Prefers a control plane's config.
 pub(super) fn like(folder: &Path, secrets: &ClusterSecrets) -> Option<(PathBuf, Bundle)> {
     let id = machine_config::generate::cluster_id(secrets).unwrap_or_default();
     let mut ours: Vec<_> = configs(folder)
@@ -163,7 +168,7 @@ pub(super) fn like(folder: &Path, secrets: &ClusterSecrets) -> Option<(PathBuf, 
     ours.into_iter().next()
 }
 
-/// Where the control planes are that the cluster's configs in a folder know.
+/// Returns the control plane addresses listed in this cluster's existing configs in `folder`.
 pub(super) fn control_planes(folder: &Path, secrets: &ClusterSecrets) -> Vec<String> {
     let id = machine_config::generate::cluster_id(secrets).unwrap_or_default();
     let ours = configs(folder).filter(|(_, bundle)| bundle.config.cluster_id() == id);
@@ -173,14 +178,17 @@ pub(super) fn control_planes(folder: &Path, secrets: &ClusterSecrets) -> Vec<Str
     all.iter().map(ToString::to_string).collect()
 }
 
-/// Refuses new configs that do not belong to those in the folder. Those of another cluster may be the only copy of its
-/// keys, so nothing replaces them; what is the cluster's may change by `force`, which replaces them all.
+/// Checks that the new configs belong to the same cluster as the configs in `folder` and agree with
+/// them on cluster-wide settings.
+///
+/// `force` allows different settings, because it replaces all the configs. It never allows
+/// replacing another cluster's configs, which may be the only copy of that cluster's keys.
 pub(in crate::commands) fn of_one_cluster(
     folder: &Path,
     new: &[NodeDocuments],
     force: bool,
 ) -> Result<(), Failure> {
-    let told = |problems: Problems| Failure::failed(format!("read a new config: {problems}"));
+    let told = |problems: Problems| Failure::failed(format!("cannot parse a generated config: {problems}"));
     let Some(first) = new.first() else {
         return Ok(());
     };
@@ -193,12 +201,12 @@ pub(in crate::commands) fn of_one_cluster(
     }
     let first = read(first)?;
     for (path, old) in configs(folder) {
-        // Its own earlier config is replaced.
+        // A machine cannot clash with its own previous config, which is being replaced.
         let names = |one: &&Bundle| one.config.hostname() != old.config.hostname();
         for one in all.iter().filter(names) {
             for what in machine_config::clashes(&one.config, &old.config) {
                 crate::tell!(
-                    "warning: {what} is that of {} and of {}; remove the file of a machine that is gone",
+                    "warning: {what} is used by both {} and {}; if that machine no longer exists, delete its config file",
                     one.config.hostname(),
                     path.display()
                 );
@@ -206,26 +214,26 @@ pub(in crate::commands) fn of_one_cluster(
         }
         if old.config.cluster_id() != first.config.cluster_id() {
             let message = format!(
-                "{} is of another cluster, whose keys are in it: these secrets are not that one's",
+                "{} belongs to another cluster and contains its keys; the secrets in use do not match that cluster",
                 path.display()
             );
             return Err(Failure::usage(message).next(
-                "choose another folder with -o; for more machines of that cluster say --secrets with its own",
+                "choose another directory with -o; to add machines to that cluster, pass its secrets with --secrets",
             ));
         }
         let differ = machine_config::disagreements(&old.config, &first.config);
         if !differ.is_empty() && !force {
             let said = differ.iter().map(|(place, old, new)| {
-                format!("  {place}: {old} there, and {new} in what would be new")
+                format!("  {place}: {old} in the existing config, {new} in the new config")
             });
             let said: Vec<_> = said.collect();
             let message = format!(
-                "{} is of this cluster, and says otherwise:\n{}",
+                "the existing config {} of this cluster has different cluster-wide settings:\n{}",
                 path.display(),
                 said.join("\n")
             );
             return Err(Failure::usage(message)
-                .next("say what was said when it was made; a cluster's machines have to agree"));
+                .next("pass the same options that generated the existing config; all machines of a cluster must agree on these settings"));
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! `gen config`.
+//! The `gen config` command, which generates machine configs and, for a new cluster, its secrets
+//! and a context.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -19,21 +20,21 @@ use crate::failure::Failure;
 use crate::files::{self, Access};
 use crate::target::{Node, Target};
 
-/// The machines that are named.
+/// The machines named on the `gen config` command line.
 #[derive(Default)]
 struct Nodes {
     described: Vec<NodeDescription>,
-    /// Those whose address is known.
+    /// The machines that were given with an address.
     known: Vec<Node>,
-    /// Where control planes are, as far as that is known.
+    /// The known IP addresses of the control planes.
     control_planes: Vec<String>,
-    /// Everybody's address, where it is one.
+    /// The name, role and IP of each machine whose address is an IP rather than a DNS name.
     addresses: Vec<(String, Role, IpAddr)>,
-    /// Where machines of role `etcd` are, also those that there are already.
+    /// The addresses of the machines with role `etcd`, including existing members.
     etcd_members: Vec<String>,
 }
 
-/// `HOSTNAME` or `HOSTNAME=ADDRESS`.
+/// Parses the machine arguments, each of which is `HOSTNAME` or `HOSTNAME=ADDRESS`.
 fn nodes(args: &GenConfigArgs) -> Result<Nodes, Failure> {
     let control_planes = args
         .control_planes
@@ -50,11 +51,11 @@ fn nodes(args: &GenConfigArgs) -> Result<Nodes, Failure> {
         let here = |node: &&Node| target.name.is_some() && node.address == target.address();
         if let Some(other) = nodes.known.iter().find(here) {
             let message = format!(
-                "{} and {} are at the same address",
+                "machines {} and {} have the same address",
                 other.name,
                 target.label()
             );
-            return Err(Failure::usage(message).next("give each machine its own"));
+            return Err(Failure::usage(message).next("give each machine a unique address"));
         }
         if args.virtual_ip.as_ref() == Some(&target.host) {
             return Err(checks::at_virtual_ip(target.label()));
@@ -62,7 +63,7 @@ fn nodes(args: &GenConfigArgs) -> Result<Nodes, Failure> {
         if role == Role::Etcd && target.name.is_none() {
             return Err(
                 Failure::usage(format!("--etcd-nodes {text} has no address"))
-                    .next("write HOSTNAME=ADDRESS: the cluster's machines find its etcd there"),
+                    .next("write HOSTNAME=ADDRESS: the other machines connect to etcd at that address"),
             );
         }
         nodes.described.push(NodeDescription {
@@ -72,7 +73,8 @@ fn nodes(args: &GenConfigArgs) -> Result<Nodes, Failure> {
         if target.name.is_some() {
             nodes.known.push(target.as_node());
         }
-        // A name would have to be looked up, and may lead elsewhere by then; behind another port is another address.
+        // Only IPs are recorded, because a DNS name may resolve differently later. A non-default
+        // port means that the address is forwarded and is not the machine's own.
         let address = target.host.parse::<IpAddr>().ok();
         if let Some(ip) = address.filter(|_| target.name.is_some()) {
             nodes.addresses.push((target.label().to_owned(), role, ip));
@@ -97,7 +99,8 @@ fn described(
     let version = match (&args.kubernetes_version, config) {
         (Some(version), _) => version.clone(),
         (None, Some(_)) => String::new(),
-        // Updates of the system bring other patches; a registry has an image for each.
+        // With the embedded image, set only the minor version, because OS upgrades bring new patch
+        // versions. A registry has an image for every patch version.
         (None, None) => match args.image.as_deref() {
             None | Some("embedded") => KubernetesVersion::NEWEST.minor_alone(),
             Some(_) => KubernetesVersion::NEWEST.to_string(),
@@ -132,14 +135,15 @@ fn described(
     }
 }
 
-/// With Kubernetes' port where none is given. What makes no sense is refused with the whole document.
+/// Normalizes the API endpoint, adding the default Kubernetes port if none is given. Invalid text
+/// is returned unchanged, for config validation to reject.
 fn endpoint(text: Option<&String>) -> String {
     let text = text.map_or("", String::as_str);
     let read = text.parse::<Endpoint>();
     read.map_or_else(|_| text.to_owned(), |endpoint| endpoint.to_string())
 }
 
-/// Makes the configs of machines, and a cluster's secrets with its first ones.
+/// Generates the machine configs and, for a new cluster, the cluster secrets.
 pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     let folder = args
         .output
@@ -147,7 +151,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         .unwrap_or_else(|| PathBuf::from(&args.name));
     if folder == Path::new("-") {
         return Err(
-            Failure::usage("-o is a folder: a cluster has several configs")
+            Failure::usage("-o must be a directory, not standard output: a cluster has several config files")
                 .next("machinectl gen config -o FOLDER"),
         );
     }
@@ -159,30 +163,31 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
         .iter()
         .any(|node| node.hostname == "secrets")
     {
-        let message = "no machine can be called secrets: its config would replace secrets.yaml";
+        let message = "a machine cannot be named `secrets`: its config would overwrite secrets.yaml";
         return Err(Failure::usage(message));
     }
     let kept = folder.join("secrets.yaml");
     let (text, secrets) = cluster_secrets(args.secrets.as_deref(), &kept)?;
     if text.is_some() && args.control_planes.is_empty() {
-        return Err(Failure::usage("a new cluster has no control plane machine")
-            .next("add --control-planes, or --secrets with those of the cluster to join"));
+        return Err(Failure::usage("a new cluster needs at least one control plane machine")
+            .next("add --control-planes, or pass --secrets with the secrets of the cluster to join"));
     }
     let like = if args.force {
-        // What is replaced says nothing any more.
+        // `--force` replaces the existing configs, so they are not used as a template.
         None
     } else {
         checks::like(&folder, &secrets)
     };
     check_endpoint(args, like.is_some(), &addresses)?;
     let members = match args.etcd_endpoints.len() + nodes.etcd_members.len() {
-        // Of a cluster that grows only some of its machines are here.
+        // When machines are added to an existing cluster, the etcd member count is unknown.
         0 if text.is_none() => 0,
         0 => args.control_planes.len(),
         elsewhere => elsewhere,
     };
     let mut nodes = nodes;
-    // Who joins later looks for the others too, and is told where they are. What is replaced says nothing any more.
+    // Machines that are added later also need the addresses of the existing control planes, unless
+    // `--force` replaces those configs.
     let before = if args.force {
         Vec::new()
     } else {
@@ -206,12 +211,13 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     checks::have_room(&addresses, &documents, text.is_some() && !args.force)?;
     checks::of_one_cluster(&folder, &documents, args.force)?;
     checks::warn(args, members_warning(members), &documents);
-    // Look before writing: half a folder is harder to repair than none.
+    // Check every path before writing: a half-written directory is harder to repair than an
+    // untouched one.
     for node in &documents {
         let path = folder.join(format!("{}.yaml", node.hostname));
         if !args.force && path.symlink_metadata().is_ok() {
-            return Err(Failure::usage(format!("{} exists already", path.display()))
-                .next("name only the machines that are new; --force makes all of these anew, and keeps the old files"));
+            return Err(Failure::usage(format!("{} already exists", path.display()))
+                .next("list only the new machines, or pass --force to regenerate all listed configs (the old files are kept as backups)"));
         }
     }
     let context = if args.no_context {
@@ -223,7 +229,7 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     if let Some(text) = text {
         files::write_new(&kept, text.expose().as_bytes(), Access::Owner, false)?;
         crate::tell!(
-            "wrote {} (keep it safe: it is the whole cluster)",
+            "wrote {} (keep it safe: it gives full control of the cluster)",
             kept.display()
         );
     }
@@ -245,34 +251,36 @@ pub(super) fn run(args: &GenConfigArgs) -> Result<(), Failure> {
     )
 }
 
-/// `like`: whether a config in the folder says it.
+/// Checks that an API endpoint is set, and warns if it looks wrong. With `has_template`, the
+/// endpoint may come from an existing config.
 fn check_endpoint(
     args: &GenConfigArgs,
     like: bool,
     addresses: &[(String, Role, IpAddr)],
 ) -> Result<(), Failure> {
     if args.endpoint.is_none() && args.virtual_ip.is_none() && !like {
-        return Err(Failure::usage("where everyone reaches the Kubernetes API is not said")
-            .next("--endpoint HOST, or --virtual-ip ADDRESS for one that control planes hold by turns"));
+        return Err(Failure::usage("no Kubernetes API endpoint was specified")
+            .next("pass --endpoint HOST, or --virtual-ip ADDRESS for an address that fails over between the control planes"));
     }
     let endpoint = endpoint(args.endpoint.as_ref());
     checks::endpoint(&endpoint, addresses);
     let address = endpoint.parse::<Endpoint>().is_ok_and(|e| e.ip().is_some());
     if args.control_planes.len() > 1 && args.virtual_ip.is_none() && address {
         crate::tell!(
-            "warning: the endpoint has to lead to a control plane that runs: {endpoint} should be a \
-             load balancer's; or let them hold an address by turns, --virtual-ip ADDRESS"
+            "warning: the endpoint must always reach a running control plane: {endpoint} should \
+             be a load balancer, or use --virtual-ip ADDRESS for failover between the control \
+             planes"
         );
     }
     Ok(())
 }
 
-/// What was decided, for whoever said little, and the next step.
+/// Prints the resulting cluster settings, including the defaults, and the next command to run.
 fn summary(folder: &Path, made: &[NodeDocuments], like: Option<&Path>) -> Result<(), Failure> {
     let Some(first) = made.first() else {
         return Ok(());
     };
-    let told = |problems| Failure::failed(format!("read a new config: {problems}"));
+    let told = |problems| Failure::failed(format!("cannot parse a generated config: {problems}"));
     let config = machine_config::read(first.config.as_bytes())
         .map_err(told)?
         .config;
@@ -281,9 +289,9 @@ fn summary(folder: &Path, made: &[NodeDocuments], like: Option<&Path>) -> Result
         texts.join(",")
     };
     let network = match config.network_addon() {
-        NetworkAddon::Bridge => "by the built-in network",
-        NetworkAddon::None => "by a network that you install",
-        NetworkAddon::Manifests(_) => "by the manifests' network",
+        NetworkAddon::Bridge => "on the built-in bridge network",
+        NetworkAddon::None => "on a network add-on that you must install",
+        NetworkAddon::Manifests(_) => "on the network add-on from the manifests",
     };
     let or_not = |has, name| {
         if has {
@@ -301,7 +309,7 @@ fn summary(folder: &Path, made: &[NodeDocuments], like: Option<&Path>) -> Result
         joined(config.service_subnets()),
         or_not(config.has_dns(), "CoreDNS"),
         or_not(config.proxy().enabled, "kube-proxy"),
-        like.map_or_else(String::new, |path| format!(", as in {}", path.display())),
+        like.map_or_else(String::new, |path| format!(", with settings taken from {}", path.display())),
     );
     let name = &first.hostname;
     let path = folder.join(format!("{name}.yaml"));
@@ -310,7 +318,7 @@ fn summary(folder: &Path, made: &[NodeDocuments], like: Option<&Path>) -> Result
         Some(_) => String::new(),
         None => command!(", then machinectl bootstrap -n {}", name),
     };
-    crate::tell!("next: {apply}, or install where it starts from a medium{bootstrap}");
+    crate::tell!("next: {apply} (or `install` if the machine booted from an installer image){bootstrap}");
     Ok(())
 }
 

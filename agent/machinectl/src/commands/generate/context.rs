@@ -1,4 +1,4 @@
-//! The context by which the machines of `gen config` are reached.
+//! Creates or updates the context for the machines that `gen config` generates configs for.
 
 use std::path::Path;
 
@@ -10,10 +10,10 @@ use crate::failure::Failure;
 use crate::target::Node;
 use crate::{command, identity, session};
 
-/// All contexts with it, not written yet.
+/// The contexts file with the generated cluster's context added, before it is saved.
 pub(super) struct NewContext {
     all: Contexts,
-    /// The current one before it.
+    /// The name of the previously current context, if the new context takes its place.
     replaces: Option<String>,
 }
 
@@ -26,7 +26,7 @@ impl NewContext {
         let mut all = session::contexts_to_change()?;
         let before = all.find(&args.name).cloned();
         let before = before.filter(|c| c.ca.trim() == secrets.machine_ca.certificate.trim());
-        // Machines that the context knows already stay in it.
+        // Keep the machines that are already in the context.
         for node in before.iter().flat_map(|c| &c.nodes) {
             if known.iter().all(|new| new.name != node.name) {
                 known.push(node.clone());
@@ -34,7 +34,7 @@ impl NewContext {
         }
         let new = before.is_none() || args.force;
         let context = match before {
-            // More machines are no reason to become somebody else, nor to look elsewhere.
+            // Adding machines changes neither the client identity nor the current context.
             Some(context) if !new => Context {
                 nodes: known,
                 ..context
@@ -55,13 +55,14 @@ impl NewContext {
         crate::tell!("wrote context {name} to {}", self.all.path().display());
         if let Some(before) = self.replaces.filter(|before| before != name) {
             let back = command!("machinectl context use {}", before);
-            crate::tell!("{name} is the current context now; it was {before}: {back}");
+            crate::tell!("the current context is now {name} (was {before}); to switch back: {back}");
         }
         Ok(())
     }
 }
 
-/// Says the command that makes one, where none was made. `kept`: where a new cluster's secrets are.
+/// Prints the command that creates a context, for use with `--no-context`. `secrets_path` is the
+/// path of a new cluster's secrets.
 pub(super) fn tell_how(args: &GenConfigArgs, known: &[Node], kept: &Path) {
     let at = |node: &Node| format!("{}={}", node.name, node.address);
     let named = match known {
@@ -74,5 +75,5 @@ pub(super) fn tell_how(args: &GenConfigArgs, known: &[Node], kept: &Path) {
         args.secrets.as_deref().unwrap_or(kept).display(),
         named
     );
-    crate::tell!("to reach the machines: {add}");
+    crate::tell!("to create a context for these machines: {add}");
 }

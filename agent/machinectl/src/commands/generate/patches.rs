@@ -1,4 +1,4 @@
-//! What goes over the configs of `gen config`: files that people wrote once.
+//! Reads the user's patches that `gen config` applies to the generated configs.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use crate::args::GenConfigArgs;
 use crate::failure::Failure;
 use crate::files;
 
-/// `[MACHINE=]FILE`, where a machine is its name or its role, and manifests as the patch that they are.
+/// Builds the config patches from `--manifest`, `--set-file` and `--patch [MACHINE=]FILE`, where
+/// MACHINE is a hostname or a role.
 pub(super) fn patches(
     args: &GenConfigArgs,
     nodes: &[NodeDescription],
@@ -30,12 +31,12 @@ pub(super) fn patches(
     }
     for text in &args.set_file {
         let Some((field, path)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--set-file {text} has no =")).next(
-                "write the field and the file, as in cluster.apiServer.auditPolicy=audit.yaml",
+            return Err(Failure::usage(format!("--set-file {text} is not in the form FIELD=FILE")).next(
+                "specify the config field and the file, for example cluster.apiServer.auditPolicy=audit.yaml",
             ));
         };
         let value = serde_json::Value::from(files::read_text(Path::new(path))?);
-        // The name of a file may have dots.
+        // A key below `files` is a file name and may contain dots, so it is not split.
         let (field, name) = match field.split_once(".files.") {
             Some((above, name)) => (format!("{above}.files"), Some(name)),
             None => (field.to_owned(), None),
@@ -61,20 +62,20 @@ pub(super) fn patches(
         let (whom, path) = match text.split_once('=') {
             Some((whom, _)) if ROLES.contains(&whom) && unused(whom) => {
                 crate::tell!(
-                    "note: --patch {text} changes nothing: none of these machines is a {whom}"
+                    "note: --patch {text} has no effect: none of these machines has the role {whom}"
                 );
                 continue;
             }
             Some((whom, path)) if known(&whom) => (Some(whom.to_owned()), path),
             Some((whom, _)) if !Path::new(text).exists() => {
                 return Err(
-                    Failure::usage(format!("--patch {text}: {whom} is no machine here"))
-                        .next("write NAME=FILE or ROLE=FILE, or the file alone for all"),
+                    Failure::usage(format!("--patch {text}: {whom} is not a role or one of the listed machines"))
+                        .next("write NAME=FILE or ROLE=FILE, or just FILE to patch all machines"),
                 );
             }
             _ => (None, text.as_str()),
         };
-        // talosctl writes a file as @FILE.
+        // Accept talosctl's `@FILE` syntax too.
         let path = path
             .strip_prefix('@')
             .filter(|_| !Path::new(path).exists())

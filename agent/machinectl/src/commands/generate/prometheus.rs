@@ -1,4 +1,5 @@
-//! `gen prometheus`: what Prometheus is started with to watch the machines of a context.
+//! The `gen prometheus` command, which writes a scrape config, alert rules, a Grafana dashboard and
+//! client credentials for monitoring a context's machines.
 
 use std::path::Path;
 
@@ -10,10 +11,10 @@ use crate::identity::{self, Client};
 use crate::session;
 use crate::target::Node;
 
-/// What it tells people of.
+/// The Prometheus alerting rules.
 const ALERTS: &str = include_str!("../../../dist/alerts.yml");
 
-/// What Grafana draws of it.
+/// The Grafana dashboard, as JSON.
 const DASHBOARD: &str = include_str!("../../../dist/dashboard.json");
 
 pub(super) fn run(common: &Common, args: &PrometheusArgs) -> Result<(), Failure> {
@@ -25,7 +26,7 @@ pub(super) fn run(common: &Common, args: &PrometheusArgs) -> Result<(), Failure>
     };
     if nodes.is_empty() {
         return Err(
-            Failure::usage("no machine is known").next("name them: -n cp1=10.0.0.11,cp2=10.0.0.12")
+            Failure::usage("there are no machines to monitor").next("list the machines with -n, for example -n cp1=10.0.0.11,cp2=10.0.0.12")
         );
     }
     let client = Client {
@@ -38,7 +39,7 @@ pub(super) fn run(common: &Common, args: &PrometheusArgs) -> Result<(), Failure>
     let folder = &args.output;
     std::fs::create_dir_all(folder).map_err(|error| {
         Failure::failed(format!(
-            "make {}: {}",
+            "cannot create directory {}: {}",
             folder.display(),
             files::plain(&error)
         ))
@@ -61,7 +62,7 @@ pub(super) fn run(common: &Common, args: &PrometheusArgs) -> Result<(), Failure>
     }
     let told = shown(&folder.join("prometheus.yml"));
     crate::tell!(
-        "next: prometheus --config.file={told}, or take its jobs and alerts.yml into yours"
+        "next: run prometheus --config.file={told}, or copy its scrape jobs and alerts.yml into your own Prometheus config"
     );
     Ok(())
 }
@@ -70,7 +71,7 @@ fn shown(path: &Path) -> String {
     crate::output::word(&path.display().to_string())
 }
 
-/// Files are looked for beside the configuration.
+/// Renders `prometheus.yml`. Prometheus resolves the file names in it relative to that file.
 fn configuration(nodes: &[Node]) -> String {
     let mut text =
         "global: {scrape_interval: 30s}\nrule_files: [alerts.yml]\nscrape_configs:\n".to_owned();

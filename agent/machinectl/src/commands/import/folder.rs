@@ -1,4 +1,4 @@
-//! What a folder has of the machine's cluster.
+//! Reads the cluster's existing machine configs from the output directory of an import.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,15 +9,15 @@ use machine_pki::Secret;
 use super::checks;
 use crate::files;
 
+/// The facts that an import takes from the machine configs already in its output directory.
 #[derive(Clone, Default)]
 pub(super) struct Folder {
-    /// The config of one of its machines, and what it is called.
+    /// The path and text of an existing config, used as the template for cluster-wide settings.
     pub(super) like: Option<(String, Secret)>,
-    /// What the machine is by the config that is replaced.
+    /// The machine's role in the config that is being replaced.
     pub(super) was: Option<Role>,
-    /// The cluster's name.
     pub(super) cluster: Option<String>,
-    /// Where everyone reaches its API.
+    /// The cluster's Kubernetes API endpoint.
     pub(super) endpoint: Option<String>,
     machines: BTreeSet<String>,
 }
@@ -42,7 +42,7 @@ impl Folder {
         there
     }
 
-    /// A name that none of its machines has: `w1`, `w2` and so on.
+    /// Returns the first unused hostname with this prefix, such as `w1` or `w2`.
     pub(super) fn free(&self, prefix: &str) -> String {
         let mut names = (1_u32..).map(|number| format!("{prefix}{number}"));
         let free = names.find(|name| !self.machines.contains(name));

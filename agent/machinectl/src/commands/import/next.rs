@@ -1,4 +1,4 @@
-//! The command that is to be run after a refusal, whole.
+//! Builds the complete corrected command line to suggest after a failed import.
 
 use std::path::PathBuf;
 
@@ -12,20 +12,21 @@ use crate::args::KubeadmArgs;
 use crate::command;
 use crate::output::word;
 
-/// The cluster that nobody named.
+/// The cluster name used when neither the input nor the command line sets one.
 pub(super) const UNNAMED: &str = "kubernetes";
 
-/// Secrets that the machine's config goes with and that nobody can make now.
+/// Explains why an import needs existing cluster secrets instead of generating new ones.
 #[derive(Default)]
 pub(super) struct Wanted {
     pub(super) why: String,
-    /// What has to be run before.
+    /// A command that must run first to create the secrets.
     before: Option<&'static str>,
-    /// Where they are then.
+    /// The value to suggest for `--secrets`.
     file: Option<&'static str>,
 }
 
-/// What is missing of the cluster's secrets, if anything.
+/// Returns `Some` if the import needs cluster secrets that were not supplied and cannot be
+/// generated.
 pub(super) fn wanted(
     args: &KubeadmArgs,
     membership: &Membership,
@@ -39,10 +40,10 @@ pub(super) fn wanted(
     }
     let file = Some("FILE");
     if others.like.is_some() {
-        // New ones would make another cluster.
+        // New secrets would create a different cluster.
         return Some(Wanted {
             why: format!(
-                "{} has machines of the cluster, and not its secrets: name those that they were made with",
+                "{} contains machine configs but no secrets.yaml: specify the secrets that those configs were generated with",
                 folder.display()
             ),
             before: None,
@@ -54,11 +55,11 @@ pub(super) fn wanted(
         let folder = folder.display();
         let why = if worker {
             format!(
-                "a new cluster has no control plane machine: import one into {folder} first, or name the cluster's secrets"
+                "a new cluster needs a control plane machine: import a control plane into {folder} first, or specify the cluster's secrets"
             )
         } else {
             format!(
-                "a JoinConfiguration is of a machine of a cluster that is there, and {folder} has no secrets of one"
+                "a JoinConfiguration describes a machine that joins an existing cluster, but {folder} contains no cluster secrets"
             )
         };
         return Some(Wanted {
@@ -68,7 +69,7 @@ pub(super) fn wanted(
         });
     }
     membership.external_etcd.then(|| Wanted {
-        why: "an etcd outside the cluster wants a client's certificate, and secrets that are made now have none".to_owned(),
+        why: "an external etcd requires a client certificate, which automatically generated secrets do not include".to_owned(),
         before: Some(
             "machinectl gen secrets -o secrets.yaml --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
         ),
@@ -76,7 +77,8 @@ pub(super) fn wanted(
     })
 }
 
-/// The words that the problems ask for; none where those are not all.
+/// Returns the flags, with suggested values, that would fix the import's problems. Returns `None`
+/// if any problem cannot be fixed with a flag.
 pub(super) fn asked(refused: &Refused, args: &KubeadmArgs, others: &Folder) -> Option<Vec<String>> {
     let mut asked = Vec::new();
     for problem in &refused.problems {
@@ -95,7 +97,7 @@ pub(super) fn asked(refused: &Refused, args: &KubeadmArgs, others: &Folder) -> O
             "--kubernetes-version" => KubernetesVersion::NEWEST.to_string(),
             "--image" => "embedded".to_owned(),
             "--pod-subnet" => refused.pod_subnet.clone(),
-            // Of a new cluster nobody can guess it.
+            // A new cluster's endpoint cannot be guessed, so a placeholder is used.
             _ => others
                 .endpoint
                 .clone()
@@ -109,7 +111,8 @@ pub(super) fn asked(refused: &Refused, args: &KubeadmArgs, others: &Folder) -> O
     Some(asked)
 }
 
-/// What the cluster is called already, or nearly; else as its folder.
+/// Suggests a cluster name, from the existing configs, the input, or the name of the output
+/// directory, in that order.
 fn name(membership: &Membership, args: &KubeadmArgs, others: &Folder) -> String {
     let folder = || {
         let folder = args.place.output.as_ref()?.file_name()?;
@@ -120,7 +123,7 @@ fn name(membership: &Membership, args: &KubeadmArgs, others: &Folder) -> String 
     known.unwrap_or_else(|| "NAME".to_owned())
 }
 
-/// This command again with further words, after what has to be run before.
+/// Rebuilds the import command line with extra flags, preceded by any command that must run first.
 pub(super) fn whole_command(
     args: &KubeadmArgs,
     tool: &Tool,

@@ -1,5 +1,6 @@
-//! What machines say on their serial ports, as consoles' servers and management controllers keep it: where each waits, and its code. So
-//! many machines are installed at once that were started over a network, where nothing secret can be given to them before.
+//! Reads each machine's address and enrollment code from its serial console log, as saved by a
+//! console server or BMC. This allows installing many network-booted machines at once, which cannot
+//! be given secrets in advance.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -12,26 +13,27 @@ use crate::failure::Failure;
 use crate::files;
 use crate::target::Target;
 
-/// What a machine says before where it is, and before its code.
+/// The console text that precedes a machine's address. `CODE_PREFIX` precedes its enrollment code.
 const WAITS: &str = "machined: maintenance, waiting for a config at ";
 const CODE: &str = "machined: enrolment code ";
 
-/// Of a longer one this last part counts.
+/// How many bytes are read from the end of a console log.
 const READ: u64 = 4 << 20;
 
-/// The machine of this name, by the newest words of its console.
+/// Returns the address and enrollment code that the named machine last printed to its console log
+/// in `folder`.
 pub(super) fn find(folder: &Path, name: &str) -> Result<(Target, EnrolmentCode), Failure> {
     let path = of(folder, name)?;
     let bytes = end(&path).map_err(|error| {
-        Failure::usage(format!("read {}: {}", path.display(), files::plain(&error)))
+        Failure::usage(format!("cannot read {}: {}", path.display(), files::plain(&error)))
     })?;
     let text = String::from_utf8_lossy(&bytes);
     let (address, code) = last(&text).ok_or_else(|| {
         Failure::failed(format!(
-            "{}: no machine waits there with a code",
+            "{}: the console log shows no machine waiting for a config with an enrollment code",
             path.display()
         ))
-        .next("start it from the medium, and try again when its console shows a code")
+        .next("boot the machine from the installer image, and try again when its console shows an enrollment code")
     })?;
     let target: Target = format!("{name}={address}")
         .parse()
@@ -48,11 +50,12 @@ fn end(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// `cp1`, or `cp1.` with any ending.
+/// Finds a machine's console log: the file named after the machine, with or without an extension
+/// (`cp1`, `cp1.log`).
 fn of(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
     let read = std::fs::read_dir(folder).map_err(|error| {
         Failure::usage(format!(
-            "read {}: {}",
+            "cannot read {}: {}",
             folder.display(),
             files::plain(&error)
         ))
@@ -63,12 +66,13 @@ fn of(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
     all.sort();
     let found = all.iter().find(|path| is(path) || begins(path));
     found.cloned().ok_or_else(|| {
-        Failure::usage(format!("{} has no console of {name}", folder.display()))
-            .next(format!("call the file {name}.log"))
+        Failure::usage(format!("{} contains no console log for machine {name}", folder.display()))
+            .next(format!("name the console log file {name}.log"))
     })
 }
 
-/// The first address and the code of the last time that both were said; none where the machine has a config since.
+/// Returns the first address in the last "waiting for a config" line, and the last enrollment code
+/// after that line. Returns `None` if either is missing.
 fn last(text: &str) -> Option<(&str, &str)> {
     let (at, _) = text.match_indices(WAITS).last()?;
     let said = &text[at + WAITS.len()..];

@@ -1,4 +1,4 @@
-//! A rollout, for people and for programs.
+//! Formats a rollout as text and as JSON.
 
 use machine_plan::rollout::Hours;
 use machine_plan::rollout::Phase;
@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use crate::output::table;
 use crate::{name, time};
 
-/// Of what several machines say, what was looked at last.
+/// Returns the most recently updated rollout status among those that the machines report.
 pub(crate) fn latest<'a>(said: impl Iterator<Item = &'a StatusResponse>) -> Option<&'a Rollout> {
     let rollouts = said.filter_map(|status| status.rollout.as_ref());
     rollouts.max_by_key(|rollout| rollout.looked_ms)
 }
 
-/// A state with its reason.
+/// Formats a state and its optional reason as `state: reason`.
 pub(super) fn said(state: &str, why: &str) -> String {
     match why {
         "" => state.to_owned(),
@@ -22,7 +22,7 @@ pub(super) fn said(state: &str, why: &str) -> String {
     }
 }
 
-/// Which of several it is at.
+/// Describes the current step of a multi-step rollout, in the form `2 of 3, <step>`.
 pub(super) fn step(rollout: &Rollout) -> Option<String> {
     let step = rollout
         .steps
@@ -34,14 +34,14 @@ pub(super) fn step(rollout: &Rollout) -> Option<String> {
     ))
 }
 
-/// How far it is, who is next and what holds it.
+/// Summarizes a rollout in one line: its progress, the next machine, and its state with the reason.
 pub(crate) fn line(rollout: &Rollout) -> String {
     let next = match rollout.next.as_str() {
         "" => String::new(),
         next => format!(", {next} is next"),
     };
     format!(
-        "rollout of {}{}: {} of {} done{next}; {}",
+        "rollout of {}{}: {} of {} machines done{next}; {}",
         rollout.version,
         step(rollout)
             .map(|step| format!(", step {step}"))
@@ -52,7 +52,7 @@ pub(crate) fn line(rollout: &Rollout) -> String {
     )
 }
 
-/// What an order would do.
+/// Formats the result of a dry run: the machines, the gates and the maintenance window.
 pub(super) fn planned(rollout: &Rollout, gates: &[String]) -> String {
     let window = maintenance_window(rollout, jiff::Timestamp::now().as_second());
     let lines: String = gates
@@ -61,7 +61,7 @@ pub(super) fn planned(rollout: &Rollout, gates: &[String]) -> String {
         .map(|line| format!("{line}\n"))
         .collect();
     format!(
-        "{}\n{lines}nothing speaks against version {}, and nothing was done\n",
+        "{}\n{lines}dry run: version {} passed the preflight checks; nothing was changed\n",
         machines(rollout),
         rollout.version
     )
@@ -84,10 +84,11 @@ fn maintenance_window(rollout: &Rollout, now: i64) -> Option<String> {
     ))
 }
 
-/// With its machines. What matters most is last: there may be hundreds.
+/// Formats the full rollout status. The summary comes last, because the table may list hundreds of
+/// machines.
 pub(super) fn whole(rollout: &Rollout) -> String {
     let mut text = format!(
-        "{}\nordered by {} at {}",
+        "{}\nrequested by {} at {}",
         machines(rollout),
         rollout.by,
         time::shown(rollout.ordered_ms)
@@ -97,7 +98,7 @@ pub(super) fn whole(rollout: &Rollout) -> String {
         Some(Phase::Done | Phase::Aborted)
     ) {
         text += &format!(
-            "; {} leads it, and last looked at {}",
+            "; led by {}, last checked at {}",
             rollout.leader,
             time::shown(rollout.looked_ms)
         );
@@ -123,14 +124,14 @@ fn machines(rollout: &Rollout) -> String {
     }
     if !rollout.others.is_empty() {
         text += &format!(
-            "\nwithout an agent, and left alone: {}\n",
+            "\nnodes without a machined agent, which are not upgraded: {}\n",
             rollout.others.join(", ")
         );
     }
     text
 }
 
-/// Without its machines, as a machine's status has it.
+/// Converts a rollout to JSON without its machine list, as it appears in a machine's status.
 pub(crate) fn summary(rollout: &Rollout) -> Value {
     json!({
         "version": rollout.version,

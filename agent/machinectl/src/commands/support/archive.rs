@@ -1,4 +1,5 @@
-//! The archive. Whatever goes in goes through one door, where secrets stay behind.
+//! Writes the support archive as a `.tar.gz`. Every file is added through one method, which redacts
+//! secrets.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -10,7 +11,8 @@ use super::redact::Redactor;
 use crate::failure::Failure;
 use crate::files::{NewFile, plain};
 
-/// Texts on their way into an archive. They wait in a file without a name, so that many machines cost no memory.
+/// A support archive under construction. Its contents are spooled to an unnamed temporary file, so
+/// that memory use does not grow with the number of machines.
 pub(super) struct Archive {
     redactor: Redactor,
     waiting: File,
@@ -33,7 +35,7 @@ impl Archive {
         })
     }
 
-    /// Adds a text, without its secrets.
+    /// Redacts the secrets in `text` and adds it as the file `name`.
     pub(super) fn add(&mut self, name: &str, text: &str) -> Result<(), Failure> {
         let clean = self.redactor.redact(text);
         let begin = self.texts.last().map_or(0, |last| last.begin + last.length);
@@ -46,7 +48,8 @@ impl Archive {
         written.map_err(|error| told(&error))
     }
 
-    /// Writes all of it below one folder: what was added last comes first, then the others by name.
+    /// Writes the archive with all files under `folder`. The file that was added last (the summary)
+    /// comes first, then the others by name.
     pub(super) fn write(mut self, folder: &str, made: i64, file: NewFile) -> Result<(), Failure> {
         let summary = self.texts.pop();
         self.texts.sort_by(|one, other| one.name.cmp(&other.name));
@@ -67,7 +70,7 @@ impl Archive {
 }
 
 fn told(error: &io::Error) -> Failure {
-    Failure::failed(format!("make the archive: {}", plain(error)))
+    Failure::failed(format!("cannot write the support archive: {}", plain(error)))
 }
 
 struct Sink(NewFile);

@@ -1,4 +1,4 @@
-//! What kubectl tells of the cluster, where there is one that answers.
+//! Collects kubectl output for the support archive, if a control plane is reachable.
 
 use machine_config::Role;
 use std::io::Write;
@@ -19,13 +19,13 @@ use crate::session::Session;
 use crate::target::Target;
 use crate::time;
 
-/// The shortest that machines make a kubeconfig for.
+/// The lifetime of the temporary kubeconfig, which is the shortest that machines issue.
 const LIFETIME_SECONDS: u32 = 600;
 
-/// The most that is taken of one answer.
+/// How many bytes of each kubectl command's output are kept.
 const BYTES: u64 = 8 << 20;
 
-/// Names of files, and what kubectl is asked for them.
+/// The archive files to create, each with the kubectl arguments that produce it.
 const ASKED: [(&str, &[&str]); 6] = [
     ("version.yaml", &["version", "--output=yaml"]),
     ("nodes.txt", &["get", "nodes", "--output=wide"]),
@@ -59,24 +59,25 @@ const ASKED: [(&str, &[&str]); 6] = [
     ),
 ];
 
-/// What came of it.
+/// The kubectl output collected for the support archive.
 #[derive(Default)]
 pub(super) struct ClusterFindings {
-    /// Names and texts.
+    /// The name and content of each collected file.
     pub(super) files: Vec<(String, String)>,
-    /// What is missing, and why.
+    /// The name of each item that could not be collected, with the reason.
     pub(super) missing: Vec<(String, String)>,
 }
 
-/// Asks the cluster by a control plane's kubeconfig, which lives for ten minutes and is in no archive.
+/// Runs the kubectl queries with a kubeconfig from a control plane. The kubeconfig expires after
+/// ten minutes and is not added to the archive.
 pub(super) async fn ask(session: &Session, machines: &[Outcome<Heard>]) -> ClusterFindings {
     let mut told = ClusterFindings::default();
-    let mut none = |why: &str| told.missing.push(("all of it".to_owned(), why.to_owned()));
+    let mut none = |why: &str| told.missing.push(("all data".to_owned(), why.to_owned()));
     let can = |heard: &Heard| heard.version.role == Role::ControlPlane.as_str();
     let mut machines = machines.iter();
     let Some(control_plane) = machines.find(|machine| machine.result.as_ref().is_ok_and(can))
     else {
-        none("no control plane answers that could make a kubeconfig");
+        none("no control plane is reachable to issue a kubeconfig");
         return told;
     };
     let kubeconfig = match made(session, &control_plane.target).await {
@@ -89,9 +90,9 @@ pub(super) async fn ask(session: &Session, machines: &[Outcome<Heard>]) -> Clust
     for (name, arguments) in ASKED {
         match run(kubeconfig.path(), arguments, session.limits.call).await {
             Ok(text) => told.files.push((name.to_owned(), text)),
-            // Who does not answer the first question answers none, each after its time.
+            // If the first query fails, the others would fail too, each only after its timeout.
             Err(why) if told.files.is_empty() => {
-                told.missing.push(("all of it".to_owned(), why));
+                told.missing.push(("all data".to_owned(), why));
                 return told;
             }
             Err(why) => told.missing.push((name.to_owned(), why)),
@@ -109,7 +110,7 @@ async fn made(session: &Session, target: &Target) -> Result<tempfile::NamedTempF
     let made = link.call("kubeconfig", machine.kubeconfig(request)).await?;
     let made = kubeconfig::fetched(target, made)?;
     let unwritten =
-        |error: std::io::Error| Failure::failed(format!("write a kubeconfig: {}", plain(&error)));
+        |error: std::io::Error| Failure::failed(format!("cannot write a temporary kubeconfig: {}", plain(&error)));
     let mut file = tempfile::NamedTempFile::new().map_err(unwritten)?;
     file.write_all(made.as_bytes()).map_err(unwritten)?;
     Ok(file)
@@ -126,8 +127,8 @@ async fn run(kubeconfig: &Path, arguments: &[&str], limit: Duration) -> Result<S
         .stderr(Stdio::piped())
         .kill_on_drop(true);
     let mut child = kubectl.spawn().map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => "there is no kubectl on this computer".to_owned(),
-        _ => format!("start kubectl: {}", plain(&error)),
+        std::io::ErrorKind::NotFound => "kubectl is not installed on this computer".to_owned(),
+        _ => format!("cannot start kubectl: {}", plain(&error)),
     })?;
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let ended = async {
@@ -140,11 +141,12 @@ async fn run(kubeconfig: &Path, arguments: &[&str], limit: Duration) -> Result<S
     };
     match tokio::time::timeout(limit, ended).await {
         Ok(ended) => ended,
-        Err(_) => Err(format!("kubectl: no answer within {}", time::span(limit))),
+        Err(_) => Err(format!("kubectl did not finish within {}", time::span(limit))),
     }
 }
 
-/// What comes, up to the bound; the rest is read and forgotten, so that nobody waits for a reader.
+/// Reads a pipe up to `MAX_OUTPUT_BYTES`. The rest is read and discarded, so that kubectl does not
+/// block on a full pipe.
 async fn read(from: Option<impl tokio::io::AsyncRead + Unpin>) -> String {
     let Some(mut from) = from else {
         return String::new();

@@ -1,4 +1,5 @@
-//! Logs, of bounded length: the newest lines are kept.
+//! Collects logs for the support archive. Each log is limited in size, and the newest lines are
+//! kept.
 
 use std::collections::VecDeque;
 
@@ -9,23 +10,24 @@ use crate::client::Link;
 use crate::commands::logs;
 use crate::failure::Failure;
 
-/// The most lines of one log.
+/// The maximum number of lines kept per log.
 pub(super) const LINES: u32 = 5000;
 
-/// The most bytes of one log.
+/// The maximum number of bytes kept per log.
 pub(super) const BYTES: usize = 2 << 20;
 
-/// Which lines.
+/// Selects the log to collect from a machine.
 pub(super) enum Lines {
-    /// A unit's, of this boot.
+    /// The journal of one systemd unit in the current boot.
     Unit(String),
-    /// Everybody's last ones in the boot before this one.
+    /// The last journal lines of all units in the previous boot.
     BootBefore,
-    /// The kernel's, of this boot.
+    /// The kernel log of the current boot.
     Kernel,
 }
 
-/// The newest lines, oldest first. What came before a stream broke off, or its time was over, is kept.
+/// Fetches the newest lines of a log, oldest first. If the stream fails or times out, returns the
+/// lines received so far.
 pub(super) async fn of(link: &Link, lines: Lines, since_ms: i64) -> Result<String, Failure> {
     let mut machine = link.machine();
     let (everybody, stream) = match lines {
@@ -89,7 +91,7 @@ async fn read(
     });
     match whole.await {
         Err(failure) if kept.lines.is_empty() => Err(failure),
-        Err(failure) => Ok(kept.text(&format!("[it ends here: {}]\n", failure.message))),
+        Err(failure) => Ok(kept.text(&format!("[log truncated here: {}]\n", failure.message))),
         Ok(()) => Ok(kept.text("")),
     }
 }
@@ -117,7 +119,7 @@ impl Newest {
     fn text(&self, end: &str) -> String {
         let begin = match self.dropped {
             0 => String::new(),
-            count => format!("[{count} older lines are left out]\n"),
+            count => format!("[{count} older lines omitted]\n"),
         };
         let lines = self.lines.iter().map(String::as_str);
         [begin.as_str()]

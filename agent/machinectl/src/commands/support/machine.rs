@@ -1,4 +1,5 @@
-//! What one machine tells of itself. Each question has a deadline, and one without an answer costs no other.
+//! Collects one machine's data for the support archive. Each query has a deadline, and a failed
+//! query does not affect the others.
 
 use machine_config::Role;
 use std::time::Duration;
@@ -22,30 +23,30 @@ use crate::output;
 use crate::session::Session;
 use crate::target::Target;
 
-/// Questions that a machine is asked at once.
+/// How many queries run concurrently against one machine.
 const AT_ONCE: usize = 4;
 
-/// Configs that are taken: the newest, and those before it.
+/// How many of the newest config generations are collected.
 const CONFIGS: usize = 5;
 
-/// Units whose logs matter where the machine cannot list its own.
+/// The units whose logs are collected if the machine cannot list its services.
 const UNITS: [&str; 4] = ["machined", "containerd", "kubelet", "systemd-networkd"];
 
-/// What is asked, by whom, and for how long.
+/// The client's role and the time limits for collecting support data.
 pub(super) struct Wish {
     pub(super) role: ClientRole,
-    /// Logs since then, in milliseconds since the epoch.
+    /// The start time of the collected logs, in milliseconds since the epoch.
     pub(super) since_ms: i64,
-    /// For all questions to one machine.
+    /// The total time allowed for all queries to one machine.
     pub(super) timeout: Duration,
 }
 
-/// What came of it.
+/// The data collected from one machine for the support archive.
 pub(super) struct MachineFindings {
     pub(super) heard: Result<Heard, Failure>,
-    /// Names below the machine's folder, and texts.
+    /// The path (relative to the machine's directory) and content of each collected file.
     pub(super) files: Vec<(String, String)>,
-    /// What is missing, and why.
+    /// The name of each file that could not be collected, with the reason.
     pub(super) missing: Vec<(String, String)>,
 }
 
@@ -57,7 +58,7 @@ struct Questions<'a> {
 }
 
 impl<'a> Questions<'a> {
-    /// Asks for a file, unless that takes another role.
+    /// Adds a query for the file `name`, unless it requires a higher role than the client has.
     fn add(
         &mut self,
         role: ClientRole,
@@ -70,11 +71,11 @@ impl<'a> Questions<'a> {
     }
 }
 
-/// Asks one machine for everything.
+/// Collects all support data that the client's role allows from one machine.
 pub(super) async fn ask(session: &Session, target: &Target, wish: &Wish) -> MachineFindings {
     let until = Instant::now() + wish.timeout;
     let mut told = MachineFindings {
-        heard: Err(Failure::failed("not asked")),
+        heard: Err(Failure::failed("the machine was not queried")),
         files: Vec::new(),
         missing: Vec::new(),
     };
@@ -86,7 +87,7 @@ pub(super) async fn ask(session: &Session, target: &Target, wish: &Wish) -> Mach
         }
     };
     let late = format!(
-        "not answered within {} for all of this machine",
+        "no response within this machine's total time limit of {}",
         crate::time::span(wish.timeout)
     );
     let heard = tokio::time::timeout_at(until, health::heard(&link)).await;
@@ -106,7 +107,7 @@ pub(super) async fn ask(session: &Session, target: &Target, wish: &Wish) -> Mach
     while let Ok(Some((name, answer))) = tokio::time::timeout_at(until, answers.next()).await {
         open.retain(|other| *other != name);
         match answer {
-            // Of a unit that has logged nothing.
+            // Skip empty output, such as the log of a unit that logged nothing.
             Ok(text) if text.is_empty() => {}
             Ok(text) => told.files.push((name, text)),
             Err(failure) => {
@@ -204,7 +205,7 @@ async fn questions<'a>(
     all.asked
 }
 
-/// The services that the machine has.
+/// Returns the names of the services that exist on the machine, without `.service`.
 fn there(heard: &Heard) -> Vec<String> {
     let services = heard.services.iter();
     let there = services.filter(|service| !service.active_state.is_empty());
@@ -236,6 +237,6 @@ async fn inspected(link: &Link, what: Intermediate) -> Result<String, Failure> {
     let request = InspectRequest { what: what.into() };
     let answer = link.call("plan", link.machine().inspect(request)).await?;
     let value = serde_json::from_str::<Value>(&answer.json);
-    let value = value.map_err(|error| Failure::failed(format!("it is no JSON: {error}")))?;
+    let value = value.map_err(|error| Failure::failed(format!("the machine's response is not valid JSON: {error}")))?;
     output::encode(&value, Format::Yaml)
 }

@@ -1,5 +1,5 @@
-//! What looks like a secret, in any text. The machines take out what they know to be one before they send it; this
-//! finds what they cannot know, and what agents send that do not do so yet.
+//! Redacts anything that looks like a secret from arbitrary text. Machines already remove the
+//! secrets that they know; this catches the rest, and covers older agents that do not redact.
 
 use std::sync::LazyLock;
 
@@ -7,18 +7,18 @@ use data_encoding::BASE64;
 use machine_pki::{REDACTED, Secret};
 use regex::{Captures, Regex};
 
-/// The longest private key that is written down, as PEM between times of log lines.
+/// The maximum length in bytes of a PEM private key, allowing for log timestamps between its lines.
 const LONGEST_KEY: usize = 16 << 10;
 
-/// What is taken out of a key whose end is missing.
+/// How many bytes are redacted after the start of a private key that has no end marker.
 const CUT_KEY: usize = 4 << 10;
 
-/// A shape that secrets have, and what stays of it.
+/// Patterns that match secrets, each with its replacement text.
 static SHAPES: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     let shapes = [
-        // Who somebody is to a proxy or a registry: https://name:password@host.
+        // Proxy or registry credentials in a URL: https://name:password@host.
         (r#"(://[^\s/:@"']*:)[^\s/@"']+@"#, "${1}<redacted>@"),
-        // An HTTP header, also as programs print it: map[Authorization:[Bearer …]].
+        // An HTTP Authorization header, including Go's printed form: map[Authorization:[Bearer …]].
         (
             r#"(?i)(authorization[\\"']*[ \t]*[:=][ \t]*[\[\\"']*(?:(?:bearer|basic|digest|negotiate)[ \t]+)?)[^\s"'\\\]]+"#,
             "${1}<redacted>",
@@ -27,11 +27,11 @@ static SHAPES: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
             r"(?i)\b(bearer|basic)[ \t]+[\w+/=.~-]{16,}",
             "${1} <redacted>",
         ),
-        // A service account's token, or any other JWT.
+        // A service account token, or any other JWT.
         (r"\beyJ[\w-]{8,}\.[\w-]+(?:\.[\w-]*)?", "<redacted>"),
-        // A bootstrap token: its first half is its name.
+        // A bootstrap token. The first part is its public ID.
         (r"\b([a-z0-9]{6})\.[a-z0-9]{16}\b", "${1}.<redacted>"),
-        // The code on a machine's console.
+        // The enrollment code shown on a machine's console.
         (r"\b[0-9A-Z]{5}(?:-[0-9A-Z]{5}){3}\b", "<redacted>"),
     ];
     let compiled = shapes.into_iter();
@@ -39,26 +39,27 @@ static SHAPES: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     compiled.collect()
 });
 
-/// A name that says that a secret follows, and what follows.
+/// Matches a key whose name suggests a secret, such as `password` or `token`, and its value.
 static NAMED: LazyLock<Option<Regex>> = LazyLock::new(|| {
     let name = r#"(?:pass(?:wd|word|phrase)|secret|token|credentials?|api[-_]?key|access[-_]?key|private[-_]?key|encryption[-_]?key|key-data|\bauth)"#;
     let value = r#"\\"[^"]*\\"|"(?:[^"\\]|\\.)*"|'[^']*'|[^\s"'\\{\[]+"#;
     Regex::new(&format!(r#"(?i)({name}[\\"']*[ \t]*[:=][ \t]*)({value})"#)).ok()
 });
 
-/// PEM in base64, as kubeconfigs and Kubernetes Secrets have it: of keys and of certificates.
+/// Matches base64-encoded PEM keys and certificates, as found in kubeconfigs and Kubernetes
+/// Secrets.
 static ENCODED: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r"LS0tLS1CRUdJTi[A-Za-z0-9+/]+=*").ok());
 
-/// Takes secrets out of texts.
+/// Removes secrets from text before it is added to the support archive.
 #[derive(Debug, Default)]
 pub(super) struct Redactor {
-    /// Secrets that are known here, by lines.
+    /// The lines of the client's private key, which are redacted wherever they appear.
     known: Vec<Secret>,
 }
 
 impl Redactor {
-    /// One that also knows this key.
+    /// Creates a redactor that also removes every line of the given private key.
     pub(super) fn knowing(key: &Secret) -> Self {
         let lines = key.expose().lines().map(str::trim);
         let lines = lines.filter(|line| line.len() >= 12 && !line.starts_with("-----"));
@@ -67,7 +68,7 @@ impl Redactor {
         }
     }
 
-    /// The text with `<redacted>` in place of what is, or may be, a secret.
+    /// Returns the text with every known or suspected secret replaced by `<redacted>`.
     pub(super) fn redact(&self, text: &str) -> String {
         let mut text = without_keys(text);
         for secret in &self.known {
@@ -95,7 +96,7 @@ impl Redactor {
     }
 }
 
-/// A name and its value, unless the value is none.
+/// Redacts the value of a matched key-value pair, unless the value is empty, a boolean or null.
 fn named_value(found: &Captures<'_>) -> String {
     let bare = found[2].trim_matches(|c| "\\\"',;)}".contains(c));
     match bare {
@@ -112,7 +113,7 @@ fn of_certificates(encoded: &str) -> bool {
     pem.starts_with("-----BEGIN CERTIFICATE") && !pem.contains("PRIVATE")
 }
 
-/// Private keys in PEM, in one piece or line by line between other things.
+/// Redacts PEM private keys, including keys whose lines are interleaved with other text.
 fn without_keys(text: &str) -> String {
     const BEGIN: &str = "PRIVATE KEY-----";
     let (mut clean, mut rest) = (String::with_capacity(text.len()), text);
@@ -123,7 +124,8 @@ fn without_keys(text: &str) -> String {
         let near = &key[..key.floor_char_boundary(LONGEST_KEY)];
         let end = near.find("-----END ");
         let end = end.unwrap_or_else(|| key.floor_char_boundary(CUT_KEY));
-        // What ends it says PRIVATE KEY, too, and begins nothing.
+        // The END line also contains `PRIVATE KEY-----`; skip it so that it is not taken for the
+        // start of another key.
         let after = &key[end..];
         let told = after.find(BEGIN).filter(|at| *at < 40);
         let told = told.map_or(0, |at| at + BEGIN.len());

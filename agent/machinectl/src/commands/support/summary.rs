@@ -1,19 +1,19 @@
-//! What a colleague reads first.
+//! Builds `summary.txt`, the overview at the top of a support archive.
 
 use crate::commands::health::{Finding, Heard};
 use crate::fleet::{self, Outcome};
 use crate::output::{wide_table, yes};
 use crate::wait;
 
-/// All that the summary tells.
+/// The contents of a support archive's `summary.txt`.
 pub(super) struct Summary<'a> {
-    /// Which context, when, by whom.
+    /// The first line, which names the context, the time and the user.
     pub(super) made: String,
     pub(super) machines: &'a [Outcome<Heard>],
     pub(super) findings: &'a [Finding],
-    /// Where something is missing, what, and why.
+    /// The machine, name and reason of each item that could not be collected.
     pub(super) missing: &'a [(String, String, String)],
-    /// What nobody was asked for, and why.
+    /// A note on the data that was skipped because of the client's role.
     pub(super) unasked: Option<&'static str>,
 }
 
@@ -35,22 +35,22 @@ impl Summary<'_> {
     pub(super) fn text(&self) -> String {
         let mut text = format!("{}\n\n", self.made);
         text.push_str(&self.machines());
-        text.push_str("\nWhat is wrong\n\n");
+        text.push_str("\nProblems\n\n");
         if self.findings.is_empty() {
-            text.push_str("nothing that the machines know of\n");
+            text.push_str("the machines report no problems\n");
         }
         for finding in self.findings {
             text.push_str(&finding.to_string());
         }
-        text.push_str("\nWhat is not in here\n\n");
+        text.push_str("\nNot included in this archive\n\n");
         if let Some(unasked) = self.unasked {
             text.push_str(&format!("{unasked}\n"));
         }
         for (place, what, why) in self.missing {
             text.push_str(&format!("{place}: {what}: {}\n", why.replace('\n', "\n  ")));
         }
-        text.push_str("secrets: <redacted> stands where one was, or what looks like one\n");
-        text.push_str(&format!("\nWhat is where\n\n{FILES}"));
+        text.push_str("secrets: known and suspected secrets are replaced with <redacted>\n");
+        text.push_str(&format!("\nArchive contents\n\n{FILES}"));
         text
     }
 

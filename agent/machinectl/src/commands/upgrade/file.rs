@@ -1,4 +1,5 @@
-//! A release file: a tar archive whose head says what it is (image/release.sh).
+//! Reads a release file: a tar archive with a signed manifest, signing keys and the OS image parts
+//! (see image/release.sh).
 
 use std::fs::File;
 use std::io::Read;
@@ -15,27 +16,28 @@ use crate::failure::Failure;
 use crate::fetch::{checked, digest_of, fetched};
 use crate::files;
 
-/// Sent at once.
+/// How many bytes are uploaded per message.
 const PIECE: usize = 1 << 20;
 
-/// No file of the head is longer.
+/// The maximum size in bytes of the manifest, key and signature files in a release.
 const HEAD: u64 = 256 << 10;
 
-/// One that was opened.
+/// A release file that has been opened and indexed for upload.
 pub struct Release {
     path: PathBuf,
-    /// What it is called.
+    /// The OS version from the release's manifest.
     pub version: String,
-    /// Its head.
+    /// The manifest, keys and signatures, which are sent before the image parts.
     pub wish: UpgradeWish,
-    /// Where its parts are: from there on, so many bytes.
+    /// The offset and length in bytes of each image part in the file.
     parts: Vec<(u64, u64)>,
-    /// Of one that was fetched: it goes with this.
+    /// The temporary directory of a downloaded release, which is deleted on drop.
     _fetched: Option<tempfile::TempDir>,
 }
 
 impl Release {
-    /// Opens a file, or fetches it first.
+    /// Opens a release from a local path or an HTTP(S) URL, and checks it against `digest`. A URL
+    /// requires a digest.
     pub fn open(release: &Path, digest: Option<&str>) -> Result<Self, Failure> {
         let url = release
             .to_str()
@@ -44,12 +46,12 @@ impl Release {
         let (path, fetched) = match url {
             None => (release.to_owned(), None),
             Some(_) if digest.is_none() => {
-                return Err(Failure::usage("a URL does not say which release is there")
-                    .next("add its digest: --digest sha256:…"));
+                return Err(Failure::usage("a release URL requires a digest to verify the download")
+                    .next("add the release's digest: --digest sha256:…"));
             }
             Some(url) => {
                 let folder = tempfile::tempdir().map_err(|error| {
-                    Failure::failed(format!("make a folder for the release: {error}"))
+                    Failure::failed(format!("cannot create a temporary directory for the release: {error}"))
                 })?;
                 (fetched(url, folder.path())?, Some(folder))
             }
@@ -58,11 +60,11 @@ impl Release {
             let found = digest_of(&path)?;
             if found != digest {
                 let message = format!(
-                    "{} is another file: it has the digest {found}, not {digest}",
+                    "digest mismatch for {}: expected {digest}, but found {found}",
                     release.display()
                 );
                 return Err(Failure::refused(message)
-                    .next("ask whoever told the digest, and use nothing that differs from it"));
+                    .next("check the digest with whoever published it, and do not use a file that does not match"));
             }
         }
         let mut opened = read(&path)?;
@@ -70,7 +72,7 @@ impl Release {
         Ok(opened)
     }
 
-    /// All that is sent to a machine.
+    /// Returns the upload stream for a machine: the metadata, then the image parts in chunks.
     pub fn stream(&self) -> Result<ReceiverStream<PrepareUpgradeRequest>, Failure> {
         let file =
             File::open(&self.path).map_err(|error| cannot(&self.path, &files::plain(&error)))?;
@@ -88,7 +90,8 @@ impl Release {
                 while goes_on && at < end {
                     let length = usize::try_from(end - at).unwrap_or(PIECE).min(PIECE);
                     let mut piece = vec![0; length];
-                    // What cannot be read is missing at the other end, which says so.
+                    // A read error ends the stream early, and the machine then reports the missing
+                    // data.
                     goes_on = file.read_exact_at(&mut piece, at).is_ok() && send(Part::Blob(piece));
                     at += length as u64;
                 }
@@ -100,12 +103,13 @@ impl Release {
 
 fn cannot(path: &Path, why: &str) -> Failure {
     Failure::usage(format!("{}: {why}", path.display()))
-        .next("name a release file, as `just release-file` makes one")
+        .next("specify a release file, such as one built by `just release-file`")
 }
 
 fn read(path: &Path) -> Result<Release, Failure> {
-    // Without the reason of who reads archives, which quotes the file: it may be a config with secrets.
-    let fail = |_: std::io::Error| cannot(path, "it is no release");
+    // Drop the tar error, because it quotes the file's content, and the file may be a config with
+    // secrets.
+    let fail = |_: std::io::Error| cannot(path, "not a release file");
     let file = File::open(path).map_err(|error| cannot(path, &files::plain(&error)))?;
     let length = file.metadata().map_err(fail)?.len();
     let mut archive = tar::Archive::new(file);
@@ -126,9 +130,9 @@ fn read(path: &Path) -> Result<Release, Failure> {
         (&mut entry).take(HEAD).read_to_end(head).map_err(fail)?;
     }
     if wish.manifest.is_empty() {
-        return Err(cannot(path, "it is no release: it has no manifest"));
+        return Err(cannot(path, "not a release file: the archive has no manifest"));
     }
-    // Whether it is to be believed is for the machines to say.
+    // The signature is not checked here; each machine verifies it.
     let manifest = Manifest::read(&wish.manifest).map_err(|why| cannot(path, &why))?;
     let mut parts = Vec::new();
     for part in &manifest.parts {
@@ -136,7 +140,7 @@ fn read(path: &Path) -> Result<Release, Failure> {
             *name == part.name && *size == part.bytes && at + size <= length
         });
         let (_, at, size) = there
-            .ok_or_else(|| cannot(path, &format!("it is not whole: {} is missing", part.name)))?;
+            .ok_or_else(|| cannot(path, &format!("the release file is incomplete: {} is missing", part.name)))?;
         parts.push((*at, *size));
     }
     Ok(Release {

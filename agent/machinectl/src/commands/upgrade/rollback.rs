@@ -1,4 +1,5 @@
-//! `rollback`: boots the version that each machine ran before its current one.
+//! The `rollback` command, which boots each machine into the OS version that it ran before the
+//! current one.
 
 use machine_plan::api_states::UpgradeState;
 use std::collections::BTreeMap;
@@ -42,7 +43,7 @@ pub(in crate::commands) async fn run(common: &Common, args: RollbackArgs) -> Res
             skipped.join("\n  ")
         );
         return Err(Failure::refused(message)
-            .next("machinectl upgrade installs any release, also an older one"));
+            .next("to install any other release, including an older one, use machinectl upgrade"));
     }
     for reason in skipped {
         crate::tell!("skipping {reason}");
@@ -93,9 +94,9 @@ pub(in crate::commands) async fn run(common: &Common, args: RollbackArgs) -> Res
 struct Selection {
     /// The machines that have a version to roll back to.
     machines: Vec<Outcome<Asked>>,
-    /// That version, by the machine's label.
+    /// The rollback version of each machine, by machine label.
     versions: BTreeMap<String, String>,
-    /// The other machines, each with the reason.
+    /// The machines that cannot be rolled back, each with the reason.
     skipped: Vec<String>,
 }
 
@@ -143,7 +144,9 @@ async fn check(
     link.call("rollback", call).await
 }
 
-/// An agent without `CheckRollback` does not report what ran before. Only a lower version after a trial is taken for it.
+/// Infers the rollback version for an older agent without `CheckRollback`, which does not report
+/// its previous version. The inactive slot is accepted only if it holds a lower version and the
+/// running version came from a trial boot.
 fn check_for_older_agent(system: &SystemVersions) -> CheckRollbackResponse {
     let SystemVersions {
         running,
@@ -153,7 +156,7 @@ fn check_for_older_agent(system: &SystemVersions) -> CheckRollbackResponse {
     } = system;
     let mut check = CheckRollbackResponse::default();
     if other.is_empty() {
-        check.unavailable = format!("there is no other version beside {running}");
+        check.unavailable = format!("no version other than {running} is installed");
     } else if system.state == UpgradeState::RolledBack && tried == other {
         check.unavailable = format!("version {other} failed on this machine: {}", system.message);
     } else if tried == running && is_older(other, running) {

@@ -1,4 +1,5 @@
-//! The lower half: what the chosen machine says of itself.
+//! Draws the lower half of the dashboard: the selected machine's stages, events, logs or etcd
+//! status.
 
 use machine_plan::api_states::StageVerdict;
 use machined_proto::v1::{EtcdStatusResponse, StatusResponse};
@@ -21,7 +22,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, loo
         (View::Etcd, _, Some(etcd)) => members(etcd, look),
         (View::Etcd, ..) => vec![waiting(
             dashboard,
-            "no machine with a member of etcd answers",
+            "no machine with an etcd member is reachable",
             look,
         )],
         (_, Some(status), _) => {
@@ -49,7 +50,7 @@ fn silent(dashboard: &Dashboard, look: Look) -> Line<'static> {
 fn waiting(dashboard: &Dashboard, none: &'static str, look: Look) -> Line<'static> {
     match (&dashboard.broken, dashboard.watch()) {
         (Some(why), _) => Line::styled(why.replace('\n', " "), look.bad()),
-        (None, Some(_)) if dashboard.begun => Line::styled("nothing yet", look.quiet()),
+        (None, Some(_)) if dashboard.begun => Line::styled("no entries yet", look.quiet()),
         (None, Some(_)) => Line::styled("asked", look.quiet()),
         (None, None) => Line::styled(none, look.quiet()),
     }
@@ -137,7 +138,7 @@ fn members(etcd: &EtcdStatusResponse, look: Look) -> Vec<Line<'static>> {
     }
     if !etcd.unread.is_empty() {
         lines.push(Line::styled(
-            format!("nothing can be read: {}", etcd.unread),
+            format!("cannot read from etcd: {}", etcd.unread),
             look.bad(),
         ));
     }
@@ -150,7 +151,7 @@ fn members(etcd: &EtcdStatusResponse, look: Look) -> Vec<Line<'static>> {
     lines
 }
 
-/// The newest lines at the bottom, as long as they are: a line of a log may take several.
+/// Draws event or log lines with the newest at the bottom. Long lines wrap onto several rows.
 fn log(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, look: Look) {
     if dashboard.lines.is_empty() {
         return frame.render_widget(waiting(dashboard, "", look), area);
@@ -189,7 +190,7 @@ fn log(frame: &mut Frame<'_>, area: Rect, dashboard: &Dashboard, look: Look) {
     frame.render_widget(Text::from(shown), area);
 }
 
-/// A line in pieces as wide as the terminal; the time of day begins it.
+/// Prefixes a line with its time of day and splits it into rows of `width` characters.
 fn wrapped(line: &state::Line, width: usize) -> Vec<String> {
     let moment = time::shown(line.time_ms);
     let clock = moment.get(11..19).unwrap_or("--:--:--");

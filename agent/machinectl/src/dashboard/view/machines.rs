@@ -1,4 +1,4 @@
-//! The upper half: a line for each machine.
+//! Draws the upper half of the dashboard: a table with one row per machine.
 
 use machine_plan::api_states::StageVerdict;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use crate::dashboard::state::{Dashboard, Machine};
 use crate::output::yes;
 use crate::{time, wait};
 
-/// The widest that a name is shown.
+/// The maximum width of the machine name column.
 const NAME: usize = 24;
 
 pub(super) fn draw(
@@ -73,7 +73,7 @@ fn row(machine: &Machine, look: Look, now: Instant) -> Row<'static> {
         },
         Cell::from(note).style(style),
     ]);
-    // What it said before it fell silent is old.
+    // Dim the row of an unreachable machine, because its status is stale.
     match machine.silent {
         Some(_) => row.style(look.quiet()),
         None => row,
@@ -82,10 +82,10 @@ fn row(machine: &Machine, look: Look, now: Instant) -> Row<'static> {
 
 fn silence(now: Instant, since: Instant) -> String {
     let length = time::span(now.saturating_duration_since(since));
-    format!("silent for {length}")
+    format!("unreachable for {length}")
 }
 
-/// The worst thing in a few words.
+/// Summarizes a machine's most serious problem for the NOTE column.
 fn note(status: &StatusResponse, look: Look) -> (String, Style) {
     if let Some(condition) = status.conditions.first() {
         let more = match status.conditions.len() {
@@ -114,7 +114,7 @@ fn note(status: &StatusResponse, look: Look) -> (String, Style) {
     match status.revert_at_ms {
         0 => (String::new(), Style::new()),
         at => (
-            format!("a try goes back at {}", time::shown(at)),
+            format!("config reverts at {}", time::shown(at)),
             look.waits(),
         ),
     }
