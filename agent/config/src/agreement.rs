@@ -1,12 +1,12 @@
-//! What all machines of a cluster have to say alike.
+//! Consistency checks between the configs of two machines in the same cluster.
 
 use std::fmt::Display;
 
 use crate::machine::MachineConfig;
 use crate::types::{Endpoint, NetworkAddon, Proxy};
 
-/// What the configs of two machines of one cluster say differently and must not: each by its place in the
-/// document, with what the first and what the second says. How etcd is reached is nothing that workers know.
+/// Returns the cluster-wide settings that differ between two configs, each as (config path, first
+/// value, second value). The etcd and DNS settings are not compared if either machine is a worker.
 #[must_use]
 pub fn disagreements(
     one: &MachineConfig,
@@ -36,7 +36,7 @@ pub fn disagreements(
             "cluster.networking.dnsDomain",
             both.map(|c| c.dns_domain().to_owned()),
         ),
-        // By a manifest, perhaps, which only control planes need.
+        // A manifest may provide DNS, and only control planes need the manifests.
         (
             "cluster.dns",
             both.map(|c| {
@@ -63,7 +63,8 @@ pub fn disagreements(
         .collect()
 }
 
-/// What two machines of one cluster must not both have, each with its place in the document.
+/// Returns the hostname and IP addresses that two configs share, although they must be unique in a
+/// cluster.
 #[must_use]
 pub fn clashes(one: &MachineConfig, other: &MachineConfig) -> Vec<String> {
     let mut found = Vec::new();
@@ -84,7 +85,7 @@ pub fn clashes(one: &MachineConfig, other: &MachineConfig) -> Vec<String> {
     };
     let others = own(other);
     let both = own(one).into_iter().filter(|ip| others.contains(ip));
-    found.extend(both.map(|ip| format!("the address {ip}")));
+    found.extend(both.map(|ip| format!("the IP address {ip}")));
     found
 }
 
@@ -104,7 +105,8 @@ const fn addon(addon: &NetworkAddon) -> &'static str {
     }
 }
 
-// Each node has what its mode needs, and clears away what one that is off has left.
+// The mode must match: each node sets up what its mode needs, and removes kube-proxy's rules if
+// kube-proxy is off.
 fn proxy(proxy: &Proxy) -> String {
     if proxy.enabled {
         proxy.mode.to_string()
@@ -113,15 +115,15 @@ fn proxy(proxy: &Proxy) -> String {
     }
 }
 
-// A list of machines grows with the cluster; whose etcd it is stays.
+// Omits the member list, which grows with the cluster. Only the place where etcd runs must match.
 fn etcd(config: &MachineConfig) -> String {
     match (config.external_etcd(), config.etcd_members()) {
         (Some(endpoints), _) => {
             let urls: Vec<_> = endpoints.iter().map(Endpoint::url).collect();
-            format!("external, {}", urls.join(","))
+            format!("external etcd at {}", urls.join(","))
         }
-        (None, Some(_)) => "on machines of role etcd".to_owned(),
-        (None, None) => "on control planes".to_owned(),
+        (None, Some(_)) => "on dedicated etcd machines".to_owned(),
+        (None, None) => "on the control plane machines".to_owned(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! A valid document stream, and how it is shown.
+//! A validated document stream, and its redacted form for display.
 
 use std::ops::Range;
 
@@ -7,22 +7,21 @@ use machine_pki::{REDACTED, Secret};
 use crate::machine::MachineConfig;
 use crate::secrets::ClusterSecrets;
 
-/// What a document stream says, valid as a whole.
+/// A validated document stream: a machine config and, optionally, the cluster secrets.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Bundle {
-    /// What the machine should be.
+    /// The machine's desired state.
     pub config: MachineConfig,
-    /// The cluster's secrets, if the stream holds them.
+    /// The cluster secrets, if the stream has a `ClusterSecrets` document.
     pub secrets: Option<ClusterSecrets>,
-    /// The text it was read from.
+    /// The original text of the stream.
     pub(crate) source: Secret,
-    /// The bytes of its secrets, in order and apart from each other.
+    /// The byte ranges of the secrets in `source`, sorted and not overlapping.
     pub(crate) hidden: Vec<Range<usize>>,
 }
 
 impl Bundle {
-    /// The documents as they were written, comments and order included, with `<redacted>` in
-    /// place of every secret.
+    /// Returns the original text, including comments, with every secret replaced by `<redacted>`.
     #[must_use]
     pub fn redacted(&self) -> String {
         let source = self.source.expose();
@@ -36,7 +35,8 @@ impl Bundle {
             };
             text.push_str(before);
             text.push_str(REDACTED);
-            // The bytes of a block run up to the next key; what is blank at their end is layout.
+            // A block scalar's range extends to the next key. Keep its trailing whitespace to
+            // preserve the layout.
             text.push_str(hidden.get(hidden.trim_end().len()..).unwrap_or_default());
             from = range.end;
         }
@@ -44,7 +44,7 @@ impl Bundle {
         self.scrub(text)
     }
 
-    /// Takes out copies of secrets, in comments for example.
+    /// Redacts copies of secret values elsewhere in the text, for example in comments.
     fn scrub(&self, mut text: String) -> String {
         let Some(secrets) = &self.secrets else {
             return text;

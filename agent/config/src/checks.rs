@@ -1,4 +1,5 @@
-//! Single rules of [`crate::read`]. Importers ask them value by value, before there is a whole config.
+//! Individual validation rules of [`crate::read`]. Importers use them to check single values before
+//! they have a complete config.
 
 use crate::document::NetworkingSection;
 pub use crate::rules::{
@@ -7,7 +8,7 @@ pub use crate::rules::{
 };
 pub use crate::types::{check_label, is_link_local};
 
-/// The range of services where a config names none.
+/// Returns the service subnet that is used if the config sets none.
 pub fn default_service_subnet() -> String {
     NetworkingSection::default().service_subnet
 }

@@ -1,7 +1,7 @@
-//! The documents as they are written, version 1. The comments here are the reference that users
-//! read: units, formats and defaults belong in them.
+//! The serde types of the config documents, version 1. Their doc comments become the config
+//! reference, so they must give units, formats and defaults.
 //!
-//! Nothing here is checked beyond its shape; `rules/` holds the rules.
+//! These types define only the structure. `rules/` validates the values.
 
 mod backup;
 mod cluster;
@@ -24,11 +24,11 @@ pub(crate) use network::*;
 pub(crate) use secrets::*;
 pub(crate) use syslog::*;
 
-/// The `apiVersion` of every document this build reads.
+/// The `apiVersion` of every document that this build accepts.
 pub const API_VERSION: &str = "machined/v1";
-/// The `kind` of the document without secrets.
+/// The `kind` of the machine config document, which has no secrets.
 pub const MACHINE_CONFIG: &str = "MachineConfig";
-/// The `kind` of the document with secrets.
+/// The `kind` of the cluster secrets document.
 pub(crate) const CLUSTER_SECRETS: &str = "ClusterSecrets";
 
 /// The desired state of one machine, without secrets.
@@ -38,11 +38,11 @@ pub(crate) const CLUSTER_SECRETS: &str = "ClusterSecrets";
 pub(crate) struct MachineDocument {
     /// Always `machined/v1`.
     #[schemars(extend("const" = API_VERSION))]
-    #[allow(dead_code, reason = "judged before the shape is")]
+    #[allow(dead_code, reason = "the field is validated before deserialization")]
     pub(crate) api_version: String,
     /// Always `MachineConfig`.
     #[schemars(extend("const" = MACHINE_CONFIG))]
-    #[allow(dead_code, reason = "judged before the shape is")]
+    #[allow(dead_code, reason = "the field is validated before deserialization")]
     pub(crate) kind: String,
     /// Settings for this machine only.
     pub(crate) machine: MachineSection,

@@ -1,11 +1,13 @@
-//! What a program gets beyond its defaults, apart from the rest of a config.
+//! Replaces one component's extra settings (arguments, volumes, files and extra config) in a
+//! machine config.
 
 use crate::machine::MachineConfig;
 use crate::types::{Component, Program};
 
 impl MachineConfig {
-    /// The same, but for what a program gets beyond its defaults: that is as in `other`, or nothing. What else the
-    /// config says of it stays: its certificate's names, the node's labels.
+    /// Returns this config with the component's extra settings taken from `other`, or removed if
+    /// `other` is `None`. The component's remaining settings, such as certificate SANs and node
+    /// labels, are unchanged.
     #[must_use]
     pub fn with_extras_of(mut self, program: Program, other: Option<&Self>) -> Self {
         let mut other = other.cloned();
@@ -26,7 +28,8 @@ impl MachineConfig {
         self
     }
 
-    /// kubelet and containerd are none of them.
+    /// Returns the settings of a control plane component or etcd, or `None` for kubelet and
+    /// containerd.
     fn component(&mut self, program: Program) -> Option<&mut Component> {
         match program {
             Program::Containerd | Program::Kubelet => None,

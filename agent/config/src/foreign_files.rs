@@ -1,77 +1,77 @@
-//! Files that are other programs': whoever gives us one is told whose it is, and not what each of its fields is not.
+//! Recognizes the config files of other tools, so that the user gets one error that names the tool
+//! instead of an error for each unknown field.
 
 use crate::problem::Fault;
 use crate::yaml::Node;
 
-const TALOS: &str = "is a Talos machine config";
+const TALOS: &str = "the document is a Talos machine config";
 
-/// Where settings of other tools are put beside ours.
-const MANUAL: &str = "machinectl import talos FILE makes a MachineConfig of it";
+const MANUAL: &str = "convert it to a MachineConfig with: machinectl import talos FILE";
 
-/// What takes the place of other tools' configs.
-const OURS: &str = "machinectl gen config makes a MachineConfig";
+/// The hint for configs that have no importer.
+const OURS: &str = "generate a MachineConfig with: machinectl gen config";
 
-/// Cluster API has kubeadm's documents inside of its own.
-const CLUSTER_API: &str = "is for Cluster API";
-const INSIDE: &str = "machinectl import kubeadm reads its clusterConfiguration and initConfiguration as files of their own, \
-                      each with apiVersion and kind";
+/// The error for Cluster API resources, which embed kubeadm configs.
+const CLUSTER_API: &str = "the document is a Cluster API resource";
+const INSIDE: &str = "save its clusterConfiguration and initConfiguration as separate files, each with apiVersion and kind, and run machinectl import kubeadm";
 
-const TALHELPER: &str = "is talhelper's list of a cluster's machines";
+const TALHELPER: &str = "the document is a talhelper cluster config";
 const TALHELPERS: &str =
-    "talhelper genconfig makes a Talos config of each, which machinectl import talos reads";
-const NETPLAN: &str = "is for netplan or cloud-init";
+    "run talhelper genconfig, then convert each Talos config with machinectl import talos";
+const NETPLAN: &str = "the document is a netplan or cloud-init network config";
 
-/// Kinds by how their `apiVersion` begins, what they are, and what to do with them.
+/// Documents that are recognized by their `apiVersion`, as (prefix, error message, hint).
 const VERSIONS: [(&str, &str, &str); 14] = [
     (
         "kubeadm.k8s.io/",
-        "is a kubeadm document",
-        "machinectl import kubeadm FILE makes a MachineConfig of it",
+        "the document is a kubeadm config",
+        "convert it to a MachineConfig with: machinectl import kubeadm FILE",
     ),
     (
         "kubelet.config.k8s.io/",
-        "is kubelet's configuration",
-        "write its fields into machine.kubelet.extraConfig",
+        "the document is a kubelet configuration",
+        "put its fields in machine.kubelet.extraConfig",
     ),
     (
         "kubeproxy.config.k8s.io/",
-        "is kube-proxy's configuration",
-        "write its fields into cluster.proxy.extraConfig",
+        "the document is a kube-proxy configuration",
+        "put its fields in cluster.proxy.extraConfig",
     ),
     (
         "audit.k8s.io/",
-        "is an audit policy",
-        "write its text into cluster.apiServer.auditPolicy, after |",
+        "the document is a Kubernetes audit policy",
+        "put its text in cluster.apiServer.auditPolicy, as a YAML block after |",
     ),
     (
         "kubescheduler.config.k8s.io/",
-        "is kube-scheduler's configuration",
-        "write its text into cluster.scheduler.config, after |",
+        "the document is a kube-scheduler configuration",
+        "put its text in cluster.scheduler.config, as a YAML block after |",
     ),
     (
         "apiserver.config.k8s.io/",
-        "is a configuration of kube-apiserver's",
-        "cluster.apiServer has a field for it",
+        "the document is a kube-apiserver configuration",
+        "put its text in the matching field of cluster.apiServer",
     ),
     (
         "machinectl/",
-        "is machinectl's own list of contexts",
-        "machinectl context list shows it",
+        "the document is machinectl's context file",
+        "list its contexts with: machinectl context list",
     ),
     ("v1alpha1", TALOS, MANUAL),
     ("bootstrap.cluster.x-k8s.io/", CLUSTER_API, INSIDE),
     ("controlplane.cluster.x-k8s.io/", CLUSTER_API, INSIDE),
-    ("k0s.k0sproject.io/", "is a config of k0s", OURS),
-    ("k0sctl.k0sproject.io/", "is a config of k0s", OURS),
-    ("kops.k8s.io/", "is a config of kOps", OURS),
+    ("k0s.k0sproject.io/", "the document is a k0s config", OURS),
+    ("k0sctl.k0sproject.io/", "the document is a k0s config", OURS),
+    ("kops.k8s.io/", "the document is a kOps config", OURS),
     (
         "kind.x-k8s.io/",
-        "is for kind",
-        "machinectl cluster create makes a cluster of local machines",
+        "the document is a kind cluster config",
+        "create a local cluster with: machinectl cluster create",
     ),
 ];
 
-/// Files without an `apiVersion`, by keys of which they have at least one.
+/// Documents without an `apiVersion`, as (top-level keys, error message, hint). A document matches
+/// if it has any of the keys.
 const KEYS: [(&[&str], &str, &str); 7] = [
     (
         &["talosVersion", "talosImageURL", "clusterName"],
@@ -80,8 +80,8 @@ const KEYS: [(&[&str], &str, &str); 7] = [
     ),
     (
         &["contexts"],
-        "is a talosconfig",
-        "machinectl has contexts of its own: machinectl context add",
+        "the document is a talosconfig",
+        "machinectl has its own contexts; add one with: machinectl context add",
     ),
     (
         &[
@@ -97,13 +97,13 @@ const KEYS: [(&[&str], &str, &str); 7] = [
             "users",
             "write_files",
         ],
-        "is for cloud-init",
-        "a machine has no cloud-init: it is given a MachineConfig, which machinectl gen config makes",
+        "the document is a cloud-init config",
+        "machines do not run cloud-init; generate a MachineConfig with: machinectl gen config",
     ),
     (
         &["ignition", "variant"],
-        "is for Ignition",
-        "a machine has no Ignition: it is given a MachineConfig, which machinectl gen config makes",
+        "the document is an Ignition config",
+        "machines do not run Ignition; generate a MachineConfig with: machinectl gen config",
     ),
     (
         &[
@@ -113,18 +113,18 @@ const KEYS: [(&[&str], &str, &str); 7] = [
             "tls-san",
             "write-kubeconfig-mode",
         ],
-        "is a config of k3s or RKE2",
+        "the document is a k3s or RKE2 config",
         OURS,
     ),
     (
         &["ethernets", "renderer"],
         NETPLAN,
-        "machine.network of a MachineConfig has the network",
+        "configure the network in machine.network of a MachineConfig",
     ),
     (
         &["network"],
         NETPLAN,
-        "machine.network of a MachineConfig has the network",
+        "configure the network in machine.network of a MachineConfig",
     ),
 ];
 
@@ -148,12 +148,13 @@ pub enum ForeignKind {
     Other,
 }
 
-/// Explains which other tool a document is for. Returns `None` if the document is not recognised.
+/// Returns an error that names the tool to which a document belongs, or `None` if the document is
+/// not recognized.
 pub fn of(document: &Node) -> Option<Fault> {
     identify(document).map(|(_, fault)| fault)
 }
 
-/// Like [`of`], and also returns the document's kind.
+/// Like [`foreign_document_error`], but also returns the document's kind.
 pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
     let text = |key| document.get(key).and_then(Node::text);
     let of_kind = |kind, what: &str, hint: &str| Some((kind, Fault::new(what).hint(hint)));
@@ -161,15 +162,15 @@ pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
     let version = text("apiVersion").unwrap_or_default();
     if document.get("sops").is_some() {
         return fault(
-            "is encrypted by SOPS",
-            "sops --decrypt FILE gives what it holds",
+            "the document is encrypted with SOPS",
+            "decrypt it first with: sops --decrypt FILE",
         );
     }
     if version == "v1" && text("kind") == Some("Config") {
         return of_kind(
             ForeignKind::KubernetesConfig,
-            "is a kubeconfig",
-            "it is for kubectl, not for machines",
+            "the document is a kubeconfig",
+            "a kubeconfig is for kubectl and cannot configure a machine",
         );
     }
     if let Some((_, what, hint)) = VERSIONS
@@ -189,8 +190,8 @@ pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
         return if object && !version.starts_with("machined/") {
             of_kind(
                 ForeignKind::KubernetesObject,
-                "is an object of Kubernetes",
-                "kubectl apply -f FILE, or its text in cluster.extraManifests",
+                "the document is a Kubernetes object",
+                "apply it with kubectl apply -f FILE, or put its text in cluster.extraManifests",
             )
         } else {
             None
@@ -201,8 +202,8 @@ pub fn identify(document: &Node) -> Option<(ForeignKind, Fault)> {
     }
     if document.get("trustdinfo").is_some() {
         return fault(
-            "is a Talos cluster's secrets",
-            "a new cluster has secrets of its own: machinectl gen secrets",
+            "the document is a Talos secrets bundle",
+            "generate secrets for a new cluster with: machinectl gen secrets",
         );
     }
     if document.get("talosVersion").is_some() {

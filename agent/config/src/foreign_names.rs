@@ -1,103 +1,105 @@
-//! What other tools call a setting, and where it is here.
+//! Hints for field names and values that come from other tools, such as Talos, kubeadm and netplan.
 
 use crate::rules::is_kubelet_field;
 
-/// Names of fields that are none here, where people write them, and what to do. `=`: there alone, not below.
+/// Hints for unknown fields, as (field name, path prefix, hint). A path that starts with `=`
+/// matches only that path, not the paths below it.
 #[rustfmt::skip]
 const CALLED: &[(&str, &str, &str)] = &[
-    // Of machines, as Talos, netplan and cloud-init have them.
-    ("type", "=machine", "role says what the machine is for: controlplane, worker or etcd"),
-    ("ca", "=machine", "the ClusterSecrets have authorities and tokens"),
-    ("acceptedCAs", "=machine", "the ClusterSecrets have authorities and tokens"),
-    ("token", "=machine", "the ClusterSecrets have authorities and tokens"),
-    ("labels", "=machine", "machine.kubelet.nodeLabels has them"),
-    ("nodeTaints", "machine", "machine.kubelet.taints has them"),
-    ("annotations", "", "machine.kubelet.nodeAnnotations has them"),
-    ("time", "=machine", "machine.network.timeServers has them"),
-    ("ntp", "machine", "machine.network.timeServers has them"),
-    ("pods", "=machine", "cluster.extraManifests takes pods and whatever else is to run"),
-    ("logging", "=machine", "machine.syslog sends the machine's logs on"),
-    ("users", "machine", "a machine has no users and no SSH: machinectl reaches it"),
-    ("ssh", "machine", "a machine has no users and no SSH: machinectl reaches it"),
-    ("sshKeys", "machine", "a machine has no users and no SSH: machinectl reaches it"),
-    ("ssh_authorized_keys", "machine", "a machine has no users and no SSH: machinectl reaches it"),
-    ("systemDiskEncryption", "machine", "disks are not encrypted: a machine starts without a person who has a key"),
-    ("disks", "machine", "machine.volumes has further disks, machine.install.disk the system's"),
-    ("env", "machine", "machine.proxy for a proxy"),
-    ("environment", "machine", "machine.proxy for a proxy"),
-    ("extensions", "machine", "the image is sealed: nothing can be added"),
-    ("extraKernelArgs", "machine", "machine.kernelArguments has them"),
-    ("extraMounts", "machine.kubelet", "kubelet sees all of the machine: folders below /var need no mount"),
-    ("files", "machine", "apiServer, controllerManager and scheduler have files for their programs"),
-    ("udev", "machine", "machine.udevRules has its rules"),
-    ("diskSelector", "machine.install", "disk takes serial, wwn, model, size or path"),
-    ("image", "machine.install", "what is installed is the medium's: machinectl media writes one"),
-    ("image", "machine.kubelet", "kubelet comes with the machine's image"),
-    ("wipe", "machine.install", "a disk that has data is overwritten where disk has its serial or wwn"),
-    // Of its network.
-    ("extraHostEntries", "machine.network", "hosts has them"),
-    ("ethernets", "machine.network", "interfaces has them, each as an entry with its name"),
-    ("bonds", "machine.network", "interfaces has them: name: bond0, bond: {mode: 802.3ad, interfaces: [eth0, eth1]}"),
-    ("bridges", "machine.network", "interfaces has them: name: br0, bridge: {interfaces: [eth0]}"),
-    ("vlans", "machine.network", "each is an entry of interfaces: name: eth0.100, vlan: {id: 100, link: eth0}"),
-    ("gateway", "machine.network", "routes of the interface: [{to: 0.0.0.0/0, via: 192.0.2.1}]"),
-    ("gateway4", "machine.network", "routes of the interface: [{to: 0.0.0.0/0, via: 192.0.2.1}]"),
-    ("gateway6", "machine.network", "routes of the interface: [{to: '::/0', via: 'fe80::1'}]"),
-    ("interface", "=machine.network.interfaces", "name has it"),
-    ("deviceSelector", "machine.network", "name, hardwareAddress or driver choose the card"),
-    ("match", "machine.network", "name, hardwareAddress or driver choose the card"),
-    ("macAddress", "machine.network", "hardwareAddress has it"),
-    ("macaddress", "machine.network", "hardwareAddress has it"),
-    ("vip", "machine.network", "cluster.virtualIP has the control plane's"),
-    ("miimon", "machine.network", "links are looked at every 100 ms by themselves"),
-    // Of containerd and registries.
-    ("auth", "machine.containerd", "names and passwords are registries of the ClusterSecrets"),
-    ("username", "machine.containerd", "names and passwords are registries of the ClusterSecrets"),
-    ("password", "machine.containerd", "names and passwords are registries of the ClusterSecrets"),
-    ("token", "machine.containerd", "a token is the password in registries of the ClusterSecrets"),
-    ("ca", "machine.containerd.registryMirrors", "machine.containerd.registries has it, by host"),
-    ("defaultRuntime", "machine.containerd", "extraConfig has it, as default_runtime_name of containerd's own configuration"),
-    ("runtimes", "machine.containerd", "extraConfig has them, as containerd's own configuration does"),
-    ("tls", "machine.containerd", "machine.containerd.registries has ca and insecureSkipVerify, by host"),
-    // Of clusters, as kubeadm and Talos have them.
-    ("clusterName", "=cluster", "name has it"),
-    ("controlPlane", "=cluster", "controlPlaneEndpoint has the address"),
-    ("allowSchedulingOnMasters", "cluster", "allowSchedulingOnControlPlanes says it"),
-    ("cni", "cluster", "cluster.networkAddon has it: type: none for one that you install"),
-    ("coreDNS", "cluster", "cluster.dns says whether there is CoreDNS"),
-    ("inlineManifests", "cluster", "cluster.extraManifests has their text"),
-    ("discovery", "=cluster", "machines find each other at controlPlaneEndpoint"),
-    ("externalCloudProvider", "cluster", "cloud-provider: external in machine.kubelet.extraArgs"),
-    ("featureGates", "=cluster", "feature-gates in extraArgs of each program, featureGates in machine.kubelet.extraConfig"),
-    ("imageRepository", "=cluster", "image has it: embedded, or a registry"),
-    ("secretboxEncryptionSecret", "cluster", "the ClusterSecrets have the key"),
-    ("aescbcEncryptionSecret", "cluster", "the ClusterSecrets have the key"),
-    ("admissionControl", "cluster.apiServer", "admissionConfiguration has the text of an AdmissionConfiguration"),
-    ("accessKey", "cluster.etcd.backup", "backupStore of the ClusterSecrets has accessKey and secretKey"),
-    ("secretKey", "cluster.etcd.backup", "backupStore of the ClusterSecrets has accessKey and secretKey"),
-    ("advertisedSubnets", "cluster.etcd", "etcd is at the node's address: machine.nodeAddress.subnets"),
-    ("disabled", "cluster", "write enabled: false"),
+    // Machine settings of Talos, netplan and cloud-init.
+    ("type", "=machine", "use machine.role: controlplane, worker or etcd"),
+    ("ca", "=machine", "CAs and tokens belong in the ClusterSecrets document"),
+    ("acceptedCAs", "=machine", "CAs and tokens belong in the ClusterSecrets document"),
+    ("token", "=machine", "CAs and tokens belong in the ClusterSecrets document"),
+    ("labels", "=machine", "use machine.kubelet.nodeLabels"),
+    ("nodeTaints", "machine", "use machine.kubelet.taints"),
+    ("annotations", "", "use machine.kubelet.nodeAnnotations"),
+    ("time", "=machine", "use machine.network.timeServers"),
+    ("ntp", "machine", "use machine.network.timeServers"),
+    ("pods", "=machine", "put pods and other workloads in cluster.extraManifests"),
+    ("logging", "=machine", "use machine.syslog to forward the machine's logs"),
+    ("users", "machine", "machines have no user accounts and no SSH; manage them with machinectl"),
+    ("ssh", "machine", "machines have no user accounts and no SSH; manage them with machinectl"),
+    ("sshKeys", "machine", "machines have no user accounts and no SSH; manage them with machinectl"),
+    ("ssh_authorized_keys", "machine", "machines have no user accounts and no SSH; manage them with machinectl"),
+    ("systemDiskEncryption", "machine", "disk encryption is not supported: machines boot unattended"),
+    ("disks", "machine", "use machine.volumes for data disks, and machine.install.disk for the system disk"),
+    ("env", "machine", "to set an HTTP proxy, use machine.proxy"),
+    ("environment", "machine", "to set an HTTP proxy, use machine.proxy"),
+    ("extensions", "machine", "the OS image is immutable and does not support extensions"),
+    ("extraKernelArgs", "machine", "use machine.kernelArguments"),
+    ("extraMounts", "machine.kubelet", "kubelet sees the whole host file system, so directories under /var need no mount"),
+    ("files", "machine", "use files in cluster.apiServer, controllerManager or scheduler for that component's files"),
+    ("udev", "machine", "use machine.udevRules"),
+    ("diskSelector", "machine.install", "use machine.install.disk with serial, wwn, model, size or path"),
+    ("image", "machine.install", "the installer image determines the OS version; create one with machinectl media"),
+    ("image", "machine.kubelet", "kubelet is part of the OS image"),
+    ("wipe", "machine.install", "to overwrite a disk that has data, select it by serial or wwn in machine.install.disk"),
+    // Network settings.
+    ("extraHostEntries", "machine.network", "use machine.network.hosts"),
+    ("ethernets", "machine.network", "add an entry with the NIC's name to machine.network.interfaces"),
+    ("bonds", "machine.network", "add an entry to interfaces, such as name: bond0, bond: {mode: 802.3ad, interfaces: [eth0, eth1]}"),
+    ("bridges", "machine.network", "add an entry to interfaces, such as name: br0, bridge: {interfaces: [eth0]}"),
+    ("vlans", "machine.network", "add an entry to interfaces for each VLAN, such as name: eth0.100, vlan: {id: 100, link: eth0}"),
+    ("gateway", "machine.network", "use the interface's routes: [{to: 0.0.0.0/0, via: 192.0.2.1}]"),
+    ("gateway4", "machine.network", "use the interface's routes: [{to: 0.0.0.0/0, via: 192.0.2.1}]"),
+    ("gateway6", "machine.network", "use the interface's routes: [{to: '::/0', via: 'fe80::1'}]"),
+    ("interface", "=machine.network.interfaces", "use the name field to select the interface"),
+    ("deviceSelector", "machine.network", "select the NIC with name, hardwareAddress or driver"),
+    ("match", "machine.network", "select the NIC with name, hardwareAddress or driver"),
+    ("macAddress", "machine.network", "use the hardwareAddress field"),
+    ("macaddress", "machine.network", "use the hardwareAddress field"),
+    ("vip", "machine.network", "use cluster.virtualIP for the control plane's virtual IP"),
+    ("miimon", "machine.network", "bond links are always checked every 100 ms"),
+    // containerd and registry settings.
+    ("auth", "machine.containerd", "registry credentials belong in registries in the ClusterSecrets"),
+    ("username", "machine.containerd", "registry credentials belong in registries in the ClusterSecrets"),
+    ("password", "machine.containerd", "registry credentials belong in registries in the ClusterSecrets"),
+    ("token", "machine.containerd", "set the token as the registry's password in registries in the ClusterSecrets"),
+    ("ca", "machine.containerd.registryMirrors", "set the CA for each host in machine.containerd.registries"),
+    ("defaultRuntime", "machine.containerd", "set containerd's default_runtime_name in machine.containerd.extraConfig"),
+    ("runtimes", "machine.containerd", "define runtimes in machine.containerd.extraConfig, in containerd's own format"),
+    ("tls", "machine.containerd", "set ca and insecureSkipVerify for each host in machine.containerd.registries"),
+    // Cluster settings of kubeadm and Talos.
+    ("clusterName", "=cluster", "use cluster.name"),
+    ("controlPlane", "=cluster", "use cluster.controlPlaneEndpoint"),
+    ("allowSchedulingOnMasters", "cluster", "use cluster.allowSchedulingOnControlPlanes"),
+    ("cni", "cluster", "use cluster.networkAddon; set type: none to install your own CNI"),
+    ("coreDNS", "cluster", "use cluster.dns to turn CoreDNS on or off"),
+    ("inlineManifests", "cluster", "put the manifests' text in cluster.extraManifests"),
+    ("discovery", "=cluster", "machines discover each other through cluster.controlPlaneEndpoint"),
+    ("externalCloudProvider", "cluster", "set cloud-provider: external in machine.kubelet.extraArgs"),
+    ("featureGates", "=cluster", "set feature-gates in each component's extraArgs, and featureGates in machine.kubelet.extraConfig"),
+    ("imageRepository", "=cluster", "set cluster.image to embedded or to a registry prefix"),
+    ("secretboxEncryptionSecret", "cluster", "the encryption key belongs in the ClusterSecrets document"),
+    ("aescbcEncryptionSecret", "cluster", "the encryption key belongs in the ClusterSecrets document"),
+    ("admissionControl", "cluster.apiServer", "put the text of an AdmissionConfiguration in cluster.apiServer.admissionConfiguration"),
+    ("accessKey", "cluster.etcd.backup", "accessKey and secretKey belong in backupStore in the ClusterSecrets"),
+    ("secretKey", "cluster.etcd.backup", "accessKey and secretKey belong in backupStore in the ClusterSecrets"),
+    ("advertisedSubnets", "cluster.etcd", "etcd uses the node IP; select it with machine.nodeAddress.subnets"),
+    ("disabled", "cluster", "use enabled: false"),
 ];
 
-/// Words of other tools, and ours.
+/// Enum values of other tools, each with its equivalent in our config.
 const WORDS: &[(&str, &str)] = &[
     ("master", "controlplane"),
     ("server", "controlplane"),
     ("agent", "worker"),
     ("node", "worker"),
     ("lacp", "802.3ad"),
-    // Modes of bonds by their number.
+    // Numeric bond modes.
     ("0", "balance-rr"),
     ("1", "active-backup"),
     ("4", "802.3ad"),
-    // Networks that people install themselves.
+    // CNIs that users install themselves.
     ("calico", "none"),
     ("cilium", "none"),
     ("custom", "none"),
     ("flannel", "none"),
 ];
 
-/// The word that is meant, among those that are known here.
+/// Returns the value in `known` that corresponds to another tool's value, such as `controlplane`
+/// for `master`.
 pub(crate) fn word<'w>(text: &str, known: impl Iterator<Item = &'w str>) -> Option<&'w str> {
     let text = text.to_ascii_lowercase();
     let ours = WORDS.iter().filter(|(theirs, _)| *theirs == text);
@@ -105,7 +107,7 @@ pub(crate) fn word<'w>(text: &str, known: impl Iterator<Item = &'w str>) -> Opti
     known.into_iter().find(|word| ours.contains(word))
 }
 
-/// What to do about a field of this name at this path, which has none.
+/// Returns a hint for the unknown field `key` at `path`, if another tool has a field of that name.
 pub(crate) fn instead(key: &str, path: &str) -> Option<&'static str> {
     let at = |place: &str| match place.strip_prefix('=') {
         Some(place) => path.split('[').next() == Some(place) && !path.contains("]."),
@@ -117,7 +119,7 @@ pub(crate) fn instead(key: &str, path: &str) -> Option<&'static str> {
     let kubelets = path == "machine.kubelet" && is_kubelet_field(key);
     named
         .map(|(.., hint)| *hint)
-        .or_else(|| kubelets.then_some("extraConfig has kubelet's own fields"))
+        .or_else(|| kubelets.then_some("put KubeletConfiguration fields in machine.kubelet.extraConfig"))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Documents made from a few words: the cluster's secrets once, then one stream per machine.
+//! Generates a cluster's secrets, and each machine's config from a short cluster description.
 //!
-//! Everything made here has passed [`crate::read`], so a machine never refuses what this makes.
-//! Apart from the secrets, which are random, the same words give the same text.
+//! All output is validated with [`crate::read`], so a machine never rejects a generated config. The
+//! output is deterministic, except for the random secrets.
 
 mod config;
 mod encryption;
@@ -22,18 +22,18 @@ pub use patch::Patch;
 use secrets::{authority, control_planes_part, etcds_part, identity, workers_part};
 pub use secrets::{secrets, secrets_with, write_secrets};
 
-/// The few words a cluster is made from. What is none keeps the document's default.
+/// The input for generating a cluster's configs. A field that is `None` keeps the config's default.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ClusterDescription {
-    /// The cluster's name.
     pub name: String,
-    /// Where everyone reaches the Kubernetes API, `host:port`.
+    /// The Kubernetes API endpoint, as `host:port`.
     pub endpoint: String,
-    /// The Kubernetes version, as [`KubernetesVersion::NEWEST`](crate::KubernetesVersion::NEWEST).
+    /// The Kubernetes version, such as
+    /// [`KubernetesVersion::NEWEST`](crate::KubernetesVersion::NEWEST).
     pub kubernetes_version: String,
-    /// The machines.
+    /// The machines for which to generate configs.
     pub nodes: Vec<NodeDescription>,
-    /// Further names of the API servers' and the machine APIs' certificates.
+    /// Extra SANs for the certificates of the API servers and of the machine API.
     pub cert_sans: Vec<String>,
     /// The range of pod addresses, comma-separated for dual stack.
     pub pod_subnet: Option<String>,
@@ -41,102 +41,99 @@ pub struct ClusterDescription {
     pub service_subnet: Option<String>,
     /// The domain of services and pods.
     pub dns_domain: Option<String>,
-    /// `bridge` or `none`.
+    /// The pod network type: `bridge` or `none`.
     pub network_addon: Option<String>,
-    /// `embedded` or a registry prefix.
+    /// The source of the control plane images: `embedded` or a registry prefix.
     pub image: Option<String>,
     /// Whether pods may be scheduled on control plane machines.
     pub allow_scheduling_on_control_planes: bool,
-    /// The subnets a node's own address is chosen from.
+    /// The subnets from which each machine selects its node IP.
     pub node_subnets: Vec<String>,
-    /// The addresses of control planes, as far as they are known; of use where there are several.
+    /// The control plane addresses that are known in advance. Omitted from the config of a single
+    /// control plane that runs its own etcd.
     pub control_planes: Vec<String>,
-    /// An address that control planes hold by turns; the endpoint leads to it.
+    /// The virtual IP that fails over between control planes. The endpoint must resolve to it.
     pub virtual_ip: Option<String>,
-    /// Where an etcd outside the cluster serves clients, `https://host:port` each; empty: control
-    /// planes run members of their own.
+    /// The client URLs of an external etcd, each as `https://host:port`. Empty if the cluster runs
+    /// its own etcd.
     pub etcd_endpoints: Vec<String>,
-    /// The addresses of the machines of role `etcd`; empty: there are none.
+    /// The addresses of the dedicated etcd machines (role `etcd`), if there are any.
     pub etcd_members: Vec<String>,
-    /// `pod` or `unit`: as what a control plane's member of etcd runs.
+    /// How etcd runs on a control plane: `pod` or `unit`.
     pub etcd_run_as: Option<String>,
-    /// The document of a machine that the cluster has: what is not said here is as there.
+    /// The config of an existing machine in the cluster. It supplies the settings that this
+    /// description leaves unset.
     pub like: Option<Secret>,
-    /// What goes over each config, in this order.
+    /// The patches to apply to each config, in order.
     pub patches: Vec<Patch>,
 }
 
-/// One machine.
+/// A machine for which to generate a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeDescription {
-    /// Its name.
     pub hostname: String,
-    /// What it is for.
     pub role: Role,
 }
 
-/// What was made for one machine.
+/// The generated config and secrets of one machine.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeDocuments {
-    /// The machine's name.
     pub hostname: String,
-    /// What it is for.
     pub role: Role,
-    /// Its `MachineConfig`, without any secret.
+    /// The text of the `MachineConfig` document, which has no secrets.
     pub config: String,
-    /// Its `ClusterSecrets`; a worker's has no key but that of its own identity.
+    /// The text of the `ClusterSecrets` document. For a worker, the only private key in it is that
+    /// of the worker's own certificate.
     pub secrets: Secret,
 }
 
 impl NodeDocuments {
-    /// Both documents as the one stream that a machine is given.
+    /// Returns both documents as one YAML stream, ready to send to the machine.
     #[must_use]
     pub fn stream(&self) -> Secret {
         Secret::new(format!("{}---\n{}", self.config, self.secrets.expose()))
     }
 }
 
-/// Why nothing was made.
+/// An error while generating configs or secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum GenerateError {
-    /// A key or certificate could not be made.
-    #[error("make the cluster's secrets")]
+    /// A key or certificate could not be generated.
+    #[error("cannot generate the cluster secrets")]
     Pki(#[from] PkiError),
-    /// Two machines would be one node.
-    #[error("make documents: the name {hostname:?} is given to two machines")]
+    /// Two machines have the same hostname.
+    #[error("cannot generate configs: two machines have the hostname {hostname:?}")]
     SameName {
-        /// The name.
         hostname: String,
     },
-    /// The description does not make a valid config.
-    #[error("make the documents of {hostname:?}:\n{problems}")]
+    /// The cluster description results in an invalid config.
+    #[error("cannot generate a valid config for {hostname:?}:\n{problems}")]
     Refused {
-        /// The machine concerned.
         hostname: String,
-        /// What is wrong, in the words of the document it would have become.
+        /// The validation problems, with their paths in the generated config.
         problems: Problems,
     },
-    /// A patch, or the document that others are to be like, cannot be read.
+    /// A patch or the base config cannot be parsed.
     #[error("{name}:\n{problems}")]
     Patch {
-        /// What it is called.
+        /// The name of the patch or config, for the error message.
         name: String,
-        /// What is wrong.
         problems: Problems,
     },
-    /// The secrets lack keys, as a worker's do.
-    #[error("make documents: the secrets are not the cluster's own: {missing} is missing")]
+    /// The secrets lack a required key, for example because they are a worker's subset.
+    #[error("cannot generate configs: the cluster secrets are incomplete: {missing} is missing")]
     Incomplete {
-        /// The first that is missing.
+        /// The path of the first missing field.
         missing: &'static str,
     },
 }
 
-/// Makes every machine's documents. The cluster's id comes from its machine authority, so that
-/// machines added later with the same secrets belong to the same cluster.
+/// Generates the config and secrets of every machine. The cluster ID is derived from the machine
+/// CA, so machines that are added later with the same secrets belong to the same cluster.
 ///
 /// # Errors
-/// If the description does not make valid documents.
+///
+/// Fails if the description results in an invalid config.
 pub fn documents(
     cluster: &ClusterDescription,
     secrets: &ClusterSecrets,
@@ -173,7 +170,8 @@ pub fn documents(
             },
             config,
         };
-        // The secrets are the same for all of a role: proving their keys once each is enough.
+        // Machines of the same role share their keys, so validating the keys once per role is
+        // enough.
         let first = checked.insert(node.role.as_str());
         let stream = if first {
             documents.stream()
@@ -189,7 +187,8 @@ pub fn documents(
     Ok(made)
 }
 
-/// Further names of a machine, which its config may have from others.
+/// Returns the machine API's SANs from the patched config, or from the cluster description if that
+/// config is invalid.
 fn sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
     let read = crate::read(config.as_bytes());
     let said = read.map(|bundle| {
@@ -203,20 +202,22 @@ fn sans(config: &str, cluster: &ClusterDescription) -> Vec<String> {
     said.unwrap_or_else(|_| cluster.cert_sans.clone())
 }
 
-/// The id that the secrets give a cluster.
+/// Derives the cluster ID from the public key of the machine CA.
 ///
 /// # Errors
-/// If their machine authority's certificate cannot be read.
+///
+/// Fails if the machine CA's certificate cannot be parsed.
 pub fn cluster_id(secrets: &ClusterSecrets) -> Result<String, PkiError> {
     let mut digest = inspect(&secrets.machine_ca.certificate)?.spki_sha256;
     digest.truncate(32);
     Ok(digest)
 }
 
-/// Puts a config that was written otherwise together with the secrets of its role.
+/// Combines an existing config with the subset of the secrets that its role needs.
 ///
 /// # Errors
-/// If the config or the stream that it becomes part of is not valid.
+///
+/// Fails if the config or the combined stream is invalid.
 pub fn with_secrets(
     config: String,
     secrets: &ClusterSecrets,

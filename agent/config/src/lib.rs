@@ -1,13 +1,13 @@
-//! What people write to say what a machine should be, and its only valid form.
+//! Parses, validates and generates machine configs.
 //!
-//! [`read`] is the only way in: it takes the bytes of a document stream and gives either a
-//! [`Bundle`] that needs no further checking, or every problem at once, each with its line and
-//! column.
+//! [`read`] is the entry point. It takes the bytes of a YAML document stream and returns either a
+//! [`ConfigBundle`] that needs no further validation, or all problems at once, each with its line
+//! and column.
 //!
-//! Inside, an input goes through four rooms: `yaml` (text to trees that know where everything was
-//! written), `structure` (trees against the JSON Schema of [`json_schema`], which the serde types
-//! in `document` give), `rules` (what values mean, alone and together) and `machine` (the valid
-//! form).
+//! Input passes through four modules: `yaml` parses text into trees with source positions,
+//! `structure` checks the trees against [`json_schema`] (derived from the serde types in
+//! `document`), `rules` validates the values and their combinations, and `machine` holds the
+//! validated config.
 
 mod agreement;
 mod bundle;

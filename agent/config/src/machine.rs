@@ -1,4 +1,5 @@
-//! The valid form of a config. Whoever holds a [`MachineConfig`] needs to check nothing again.
+//! The validated machine config. Code that has a [`MachineConfig`] does not need to validate it
+//! again.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use crate::types::{
     NetworkAddon, OutgoingProxy, Proxy, Role, San, Syslog, VirtualIp,
 };
 
-/// Everything one machine should be. Built only by [`crate::read`].
+/// The validated desired state of one machine. Only [`crate::read`] creates it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MachineConfig {
     pub(crate) role: Role,
@@ -62,43 +63,45 @@ pub struct MachineConfig {
 }
 
 impl MachineConfig {
-    /// What the machine is for.
+    /// The machine's role in the cluster.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// The machine's name, which is its node name.
+    /// The machine's hostname, which is also its Kubernetes node name.
     #[must_use]
     pub fn hostname(&self) -> &Hostname {
         &self.hostname
     }
 
-    /// Which disk it is installed on when it starts from a medium.
+    /// Selects the disk on which the installer image installs the OS.
     #[must_use]
     pub fn install_disk(&self) -> &DiskSelector {
         &self.install_disk
     }
 
-    /// Further disks.
+    /// The data disks and their mount points.
     #[must_use]
     pub fn volumes(&self) -> &[DataVolume] {
         &self.volumes
     }
 
-    /// Interfaces, DNS and time servers.
+    /// The network settings: interfaces, DNS, time servers and firewall.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// Which local addresses may be the node's; empty means that of the default route.
+    /// The subnets from which the node IP is selected. If empty, the address of the default route's
+    /// interface is used.
     #[must_use]
     pub fn node_ip_subnets(&self) -> &[Cidr] {
         &self.node_ip_subnets
     }
 
-    /// Whether an address passes the subnet filter; every address does when there is none.
+    /// Whether an address is in one of the node IP subnets. Always true if no subnets are
+    /// configured.
     #[must_use]
     pub fn node_ip_allowed(&self, address: IpAddr) -> bool {
         self.node_ip_subnets.is_empty()
@@ -108,31 +111,31 @@ impl MachineConfig {
                 .any(|subnet| subnet.contains(&address))
     }
 
-    /// What the kubelet gets beyond its defaults.
+    /// The user's settings for kubelet.
     #[must_use]
     pub fn kubelet(&self) -> &Kubelet {
         &self.kubelet
     }
 
-    /// What containerd gets beyond its defaults.
+    /// The user's settings for containerd.
     #[must_use]
     pub fn containerd(&self) -> &Containerd {
         &self.containerd
     }
 
-    /// Certificates of further authorities that all programs trust, PEM.
+    /// Extra CA certificates in PEM that all components trust.
     #[must_use]
     pub fn trusted_cas(&self) -> &[String] {
         &self.trusted_cas
     }
 
-    /// By whom releases of this system may be signed, beside those whom it trusts itself.
+    /// Public keys that may sign OS releases, in addition to the keys that the image trusts.
     #[must_use]
     pub fn release_keys(&self) -> &[String] {
         &self.release_keys
     }
 
-    /// Where requests to the outside go; none where they go there themselves.
+    /// The HTTP proxy for outgoing requests, or `None` for direct connections.
     #[must_use]
     pub fn outgoing_proxy(&self) -> Option<&OutgoingProxy> {
         self.outgoing_proxy.as_ref()
@@ -150,25 +153,25 @@ impl MachineConfig {
         &self.kernel_modules
     }
 
-    /// What modules are loaded with, by name.
+    /// The kernel module parameters, by module name.
     #[must_use]
     pub fn module_parameters(&self) -> &BTreeMap<String, String> {
         &self.module_parameters
     }
 
-    /// Where the logs of the machine's programs go, too.
+    /// The syslog server to which the machine's logs are forwarded.
     #[must_use]
     pub fn syslog(&self) -> Option<&Syslog> {
         self.syslog.as_ref()
     }
 
-    /// Devices, and what watches the machine.
+    /// Kernel arguments, udev rules, and the watchdog, swap and iSCSI settings.
     #[must_use]
     pub fn hardware(&self) -> &Hardware {
         &self.hardware
     }
 
-    /// Further names of the machine API's certificate.
+    /// Extra SANs for the machine API's certificate.
     #[must_use]
     pub fn cert_sans(&self) -> &[San] {
         &self.cert_sans
@@ -180,45 +183,46 @@ impl MachineConfig {
         &self.cluster_name
     }
 
-    /// What tells the cluster from any other.
+    /// The unique ID that distinguishes clusters of the same name.
     #[must_use]
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
 
-    /// Where everyone reaches the Kubernetes API.
+    /// The host and port of the cluster's Kubernetes API.
     #[must_use]
     pub fn control_plane_endpoint(&self) -> &Endpoint {
         &self.control_plane_endpoint
     }
 
-    /// The address that control planes hold by turns.
+    /// The virtual IP that fails over between control planes.
     #[must_use]
     pub fn virtual_ip(&self) -> Option<&VirtualIp> {
         self.virtual_ip.as_ref()
     }
 
-    /// It, and that of the other family, where there are any.
+    /// Returns the virtual IP addresses: none, one, or one per address family.
     pub fn virtual_ips(&self) -> impl Iterator<Item = IpAddr> + use<> {
         let both = |wish: &VirtualIp| [Some(wish.address), wish.second];
         let both = self.virtual_ip.as_ref().map(both);
         both.into_iter().flatten().flatten()
     }
 
-    /// Whether this node has a load balancer before the API servers.
+    /// Whether this node runs a local load balancer for the API servers.
     #[must_use]
     pub fn node_load_balancer(&self) -> bool {
         self.node_load_balancer
     }
 
-    /// How long a control plane's pod may take to start.
+    /// How long a control plane pod may take to start.
     #[must_use]
     pub fn start_timeout(&self) -> Duration {
         self.start_timeout
     }
 
-    /// The same on a machine that runs these versions, whatever the document says: a machine boots later images, and is raised to later
-    /// minors, with the document that it has.
+    /// Returns this config with the component versions that the machine actually runs. They
+    /// override the configured version, because OS and Kubernetes upgrades do not change the
+    /// config.
     #[must_use]
     pub fn on_image(self, runs: ImageVersions) -> Self {
         Self {
@@ -227,34 +231,36 @@ impl MachineConfig {
         }
     }
 
-    /// Those, where this is a machine's config.
+    /// The running component versions, if they were set with
+    /// [`MachineConfig::with_image_versions`].
     #[must_use]
     pub fn image_versions(&self) -> Option<ImageVersions> {
         self.image_version
     }
 
-    /// The Kubernetes version that the document says.
+    /// The Kubernetes version in `cluster.kubernetesVersion`.
     #[must_use]
     pub fn configured_version(&self) -> KubernetesVersion {
         self.kubernetes_version
     }
 
-    /// Whether the document wants this version: that one, or any patch of the minor that it names alone.
+    /// Whether `version` matches the configured Kubernetes version. If the config gives only a
+    /// minor version, any of its patch versions matches.
     #[must_use]
     pub fn wants_version(&self, version: KubernetesVersion) -> bool {
         let minors = (self.kubernetes_version.minor(), version.minor());
         self.kubernetes_version == version || (self.any_patch && minors.0 == minors.1)
     }
 
-    /// The version of the controllers and of what is in the cluster: the document's, but for
-    /// [`MachineConfig::on_image`].
+    /// The Kubernetes version of the controllers and add-ons. This is the configured version,
+    /// unless [`MachineConfig::with_image_versions`] has overridden it.
     #[must_use]
     pub fn kubernetes_version(&self) -> &KubernetesVersion {
         let runs = self.image_version.as_ref();
         runs.map_or(&self.kubernetes_version, |runs| &runs.controllers)
     }
 
-    /// The version of this machine's API server, which is raised first.
+    /// The version of this machine's API server, which is upgraded before the other components.
     #[must_use]
     pub fn api_server_version(&self) -> KubernetesVersion {
         self.image_version
@@ -268,13 +274,13 @@ impl MachineConfig {
             .map_or(self.kubernetes_version, |runs| runs.kubelet)
     }
 
-    /// One pod range, or two of different families, the preferred first.
+    /// One pod subnet, or two of different address families with the preferred family first.
     #[must_use]
     pub fn pod_subnets(&self) -> &[IpNet] {
         &self.pod_subnets
     }
 
-    /// One service range, or two of different families, the preferred first.
+    /// One service subnet, or two of different address families with the preferred family first.
     #[must_use]
     pub fn service_subnets(&self) -> &[IpNet] {
         &self.service_subnets
@@ -286,62 +292,61 @@ impl MachineConfig {
         &self.dns_domain
     }
 
-    /// What kube-apiserver gets beyond its defaults.
+    /// The user's settings for kube-apiserver.
     #[must_use]
     pub fn api_server(&self) -> &Component {
         &self.api_server
     }
 
-    /// What kube-controller-manager gets beyond its defaults.
+    /// The user's settings for kube-controller-manager.
     #[must_use]
     pub fn controller_manager(&self) -> &Component {
         &self.controller_manager
     }
 
-    /// What kube-scheduler gets beyond its defaults.
+    /// The user's settings for kube-scheduler.
     #[must_use]
     pub fn scheduler(&self) -> &Component {
         &self.scheduler
     }
 
-    /// What etcd gets beyond its defaults.
+    /// The user's settings for etcd.
     #[must_use]
     pub fn etcd(&self) -> &Component {
         &self.etcd
     }
 
-    /// As what the cluster's members of etcd run.
+    /// Whether etcd runs as a static pod or as a systemd unit.
     #[must_use]
     pub fn etcd_run_as(&self) -> EtcdRunAs {
         self.etcd_run_as
     }
 
-    /// Where the members of an etcd outside the cluster serve clients; none where control planes have
-    /// members of their own.
+    /// The client endpoints of the external etcd, or `None` if the cluster runs its own etcd.
     #[must_use]
     pub fn external_etcd(&self) -> Option<&[Endpoint]> {
         self.external_etcd.as_deref()
     }
 
-    /// Where control planes may be, as far as it was known beforehand.
+    /// The control plane addresses that are known in advance. The list may be incomplete.
     #[must_use]
     pub fn control_planes(&self) -> &[IpAddr] {
         &self.control_planes
     }
 
-    /// Where the machines of role `etcd` are; none where the cluster has no such machines.
+    /// The addresses of the dedicated etcd machines, or `None` if the cluster has none.
     #[must_use]
     pub fn etcd_members(&self) -> Option<&[IpAddr]> {
         self.etcd_members.as_deref()
     }
 
-    /// Copies of etcd's data that are taken by themselves; none where nobody asked for them.
+    /// The settings for automatic etcd backups, or `None` if they are off.
     #[must_use]
     pub fn etcd_backup(&self) -> Option<&EtcdBackup> {
         self.etcd_backup.as_ref()
     }
 
-    /// Whether a member of etcd belongs on this machine.
+    /// Whether this machine should run an etcd member.
     #[must_use]
     pub fn has_etcd_member(&self) -> bool {
         match self.role {
@@ -351,25 +356,25 @@ impl MachineConfig {
         }
     }
 
-    /// Whether this is a control plane whose etcd is on other machines, whoever looks after those.
+    /// Whether this is a control plane that uses an external etcd or dedicated etcd machines.
     #[must_use]
     pub fn etcd_is_elsewhere(&self) -> bool {
         self.role.is_control_plane() && !self.has_etcd_member()
     }
 
-    /// How pods reach each other.
+    /// The pod network (CNI).
     #[must_use]
     pub fn network_addon(&self) -> &NetworkAddon {
         &self.network_addon
     }
 
-    /// Whether the cluster gets a DNS service.
+    /// Whether the agent installs CoreDNS.
     #[must_use]
     pub fn has_dns(&self) -> bool {
         self.dns
     }
 
-    /// How services' addresses lead to their pods.
+    /// The settings for kube-proxy.
     #[must_use]
     pub fn proxy(&self) -> &Proxy {
         &self.proxy
@@ -381,7 +386,7 @@ impl MachineConfig {
         &self.extra_manifests
     }
 
-    /// Where the control plane's programs come from.
+    /// The source of the control plane components: the OS image or a registry.
     #[must_use]
     pub fn component_source(&self) -> &ComponentSource {
         &self.component_source

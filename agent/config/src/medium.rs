@@ -1,7 +1,7 @@
-//! What an operator puts on a medium that machines start from: by what they are known, and documents for them.
+//! The data that an operator embeds in an installer image: an enrolment bundle and machine configs.
 //!
-//! It stands in a place of fixed size that the medium has for it, so that whoever has a medium can write it there without
-//! knowing anything of file systems.
+//! The image reserves a fixed-size area for this data, so a tool can write the data without
+//! understanding the image's file systems.
 
 mod nobody;
 
@@ -11,42 +11,44 @@ use machine_pki::Secret;
 use serde::Deserialize;
 use serde_json::json;
 
-/// How the place begins on a medium that is a disk, and in a kernel image that comes over the network. The version is
-/// in it.
+/// The markers at the start of the reserved area: one for disk images, and one for network boot
+/// kernel images. Each includes the format version.
 pub const MARKERS: [&str; 2] = ["machined medium 1 disk\n", "machined medium 1 boot\n"];
 
-/// How much the place holds, its beginning too.
+/// The size of the installer image's reserved area in bytes, including the marker.
 pub const PLACE: usize = 8 << 20;
 
-/// What an operator has put there.
+/// The data that an operator has embedded in an installer image.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Medium {
-    /// By what machines are known that wait for their config: an enrolment bundle.
+    /// The enrolment bundle, which authenticates machines that wait for their first config.
     pub enrolment: Option<Secret>,
-    /// Documents of machines.
+    /// The embedded machine configs.
     #[serde(default)]
     pub machines: Vec<MediumDocument>,
-    /// Whether it puts its system onto disks that have an earlier one.
+    /// Whether to reinstall the OS, keeping the data, on disks that have an older version.
     #[serde(default)]
     pub renew: bool,
-    /// Whether `renew` also replaces a later version.
+    /// Whether the reinstall (`renew`) may also replace a newer OS version.
     #[serde(default)]
     pub downgrade: bool,
 }
 
-/// A document, and for which machine.
+/// A config in an installer image, and the machine that it is for.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MediumDocument {
-    /// Its serial number, its UUID or a hardware address; none for any machine. One that [is nobody's](is_nobodys) is no machine's.
+    /// The machine's serial number, UUID or MAC address, or `None` for any machine. A
+    /// [placeholder](is_placeholder_id) matches no machine.
     pub machine: Option<String>,
-    /// The document stream.
+    /// The config, as a YAML document stream.
     pub document: Secret,
 }
 
 impl Medium {
-    /// What is written behind the marker; `None` if it does not fit.
+    /// Returns the JSON to write after the marker, or `None` if it does not fit in the reserved
+    /// area.
     #[must_use]
     pub fn to_text(&self) -> Option<Secret> {
         let machines = self
@@ -63,15 +65,18 @@ impl Medium {
         (text.expose().len() <= PLACE - MARKERS[0].len()).then_some(text)
     }
 
-    /// Reads the whole place. Nobody has written to most media.
+    /// Parses the reserved area, including its marker. Most images have an empty area, which gives
+    /// the default value.
     ///
     /// # Errors
-    /// Says what is wrong with it, and nothing of what it holds.
+    ///
+    /// Fails if the marker is unknown or the JSON is invalid. The error never quotes the content,
+    /// which has secrets.
     pub fn read(place: &[u8]) -> Result<Self, String> {
         let marked = MARKERS
             .iter()
             .find_map(|marker| place.strip_prefix(marker.as_bytes()));
-        let text = marked.ok_or("it is of another version")?;
+        let text = marked.ok_or("the embedded data has an unsupported format version")?;
         let end = text
             .iter()
             .position(|byte| *byte == 0)
@@ -80,15 +85,17 @@ impl Medium {
             [] => Ok(Self::default()),
             text => serde_json::from_slice(text).map_err(|error| {
                 let (line, column) = (error.line(), error.column());
-                format!("it is damaged at {line}:{column}")
+                format!("the embedded data is corrupt at {line}:{column}")
             }),
         }
     }
 
-    /// The document for a machine that is known by these names, if there is exactly one.
+    /// Returns the config for a machine with these identifiers. A config for that specific machine
+    /// takes precedence over a config for any machine.
     ///
     /// # Errors
-    /// Says that there are several.
+    ///
+    /// Fails if several configs match.
     pub fn document(&self, names: &[String]) -> Result<Option<&Secret>, String> {
         let of = |own: bool| {
             let fits = move |one: &&MediumDocument| match &one.machine {
@@ -103,7 +110,7 @@ impl Medium {
         match (own.as_slice(), any.as_slice()) {
             ([one], _) | ([], [one]) => Ok(Some(&one.document)),
             ([], []) => Ok(None),
-            _ => Err("it has several documents for this machine".to_owned()),
+            _ => Err("the installer image has several configs for this machine".to_owned()),
         }
     }
 }
@@ -131,7 +138,7 @@ pub fn is_malformed_mac(name: &str) -> bool {
     })
 }
 
-/// Serial numbers and addresses are written in many ways.
+/// Compares two machine identifiers, ignoring case and separators.
 fn same(one: &str, other: &str) -> bool {
     let plain = |text: &str| -> String {
         let kept = text.chars().filter(|c| !matches!(c, ' ' | '-' | ':' | '.'));

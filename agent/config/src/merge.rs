@@ -1,8 +1,9 @@
-//! Documents put over and below each other, each value as it was written.
+//! Merges YAML trees, keeping each value as it was written.
 
 use crate::yaml::{Body, Key, Node};
 
-/// A field of a mapping.
+/// Returns the value of a mapping's field, or `None` if the field is missing or the node is not a
+/// mapping.
 pub(crate) fn field<'n>(node: &'n mut Node, name: &str) -> Option<&'n mut Node> {
     let Body::Map(entries) = &mut node.body else {
         return None;
@@ -13,14 +14,14 @@ pub(crate) fn field<'n>(node: &'n mut Node, name: &str) -> Option<&'n mut Node> 
         .map(|(_, node)| node)
 }
 
-/// Leaves a mapping the fields that are wanted.
+/// Removes the fields of a mapping whose names do not satisfy the predicate.
 pub(crate) fn retain(node: &mut Node, kept: impl Fn(&str) -> bool) {
     if let Body::Map(entries) = &mut node.body {
         entries.retain(|(key, _)| key.text.as_deref().is_some_and(&kept));
     }
 }
 
-/// Adds what `below` has and `node` has not.
+/// Recursively adds the fields of `defaults` that `node` lacks.
 pub(crate) fn fill(node: &mut Node, below: Node) {
     let Body::Map(entries) = below.body else {
         return;
@@ -34,7 +35,7 @@ pub(crate) fn fill(node: &mut Node, below: Node) {
     }
 }
 
-/// RFC 7396's merge.
+/// Applies a JSON merge patch (RFC 7396) to `node`.
 pub(crate) fn overlay(node: &mut Node, patch: Node) {
     let Body::Map(entries) = patch.body else {
         *node = patch;

@@ -1,4 +1,5 @@
-//! What a machine's documents have that a later minor of Kubernetes no longer knows.
+//! Finds the settings in a machine's config that a later Kubernetes minor version no longer
+//! supports.
 
 use crate::read::read_as;
 use crate::rules::removed_apis;
@@ -6,8 +7,9 @@ use crate::types::{KubernetesVersion, NetworkAddon};
 use crate::yaml::{self, Node};
 use crate::{MachineConfig, Problem, read_stored};
 
-/// Each with its place. What is as wrong for the version that they come from is left out: a machine may run by a document that rules
-/// of a later release would refuse.
+/// Returns the config problems that a Kubernetes upgrade from `from` to `to` would cause, each with
+/// its config path. Problems that also exist with `from` are omitted, because a machine may run
+/// with a stored config that newer rules would reject.
 #[must_use]
 pub fn problems_with(
     documents: &[u8],
@@ -55,7 +57,7 @@ fn of_apis(config: &MachineConfig, minor: u16) -> Vec<String> {
             api.with_its_version && format!("{key}/").starts_with(&format!("{}/", api.api_version))
         });
         found.extend(named.map(|api| {
-            format!("cluster.apiServer.extraArgs: runtime-config names {}, which Kubernetes v1.{minor} no longer has (remove it)", api.api_version)
+            format!("cluster.apiServer.extraArgs: runtime-config refers to {}, which was removed in Kubernetes v1.{minor} (remove it from the list)", api.api_version)
         }));
     }
     let network = match config.network_addon() {
@@ -74,10 +76,10 @@ fn of_apis(config: &MachineConfig, minor: u16) -> Vec<String> {
                 });
                 found.extend(named.map(|api| {
                     format!(
-                        "cluster.{field}[{index}]: Kubernetes v1.{minor} no longer has {} in {} ({})",
+                        "cluster.{field}[{index}]: Kubernetes v1.{minor} no longer serves {} in {} ({})",
                         api.kind,
                         api.api_version,
-                        if api.lives_on { "write it in a later version" } else { "remove it" }
+                        if api.lives_on { "migrate the object to a newer API version" } else { "remove the object" }
                     )
                 }));
             }

@@ -1,42 +1,42 @@
-//! Where in a document: the chain of keys and positions from its root.
+//! Paths to values in a YAML document, such as `machine.network.interfaces[0].mtu`.
 
 use std::fmt;
 
-/// One way down.
+/// One segment of a path in a document.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// To a field of a mapping.
+    /// A field of a mapping.
     Key(String),
-    /// To an entry of a list, counted from 0.
+    /// A zero-based index into a list.
     Index(usize),
 }
 
-/// The chain of steps to one value.
+/// The path from a document's root to one value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Path(Vec<Step>);
 
 impl Path {
-    /// The document itself.
+    /// Returns the empty path, which refers to the whole document.
     pub fn root() -> Self {
         Self::default()
     }
 
-    /// The path of a field below this one.
+    /// Returns this path extended by a field name.
     pub fn key(&self, key: &str) -> Self {
         self.with(Step::Key(key.to_owned()))
     }
 
-    /// The path of an entry of the list at this path.
+    /// Returns this path extended by a list index.
     pub fn index(&self, index: usize) -> Self {
         self.with(Step::Index(index))
     }
 
-    /// From the root down.
+    /// Returns the path's segments, starting at the root.
     pub fn steps(&self) -> &[Step] {
         &self.0
     }
 
-    /// The path itself and everything it is inside of.
+    /// Returns all ancestors of this path, starting at the root, and then the path itself.
     pub fn prefixes(&self) -> impl Iterator<Item = Path> + '_ {
         (0..=self.0.len()).map(|length| Self(self.0[..length].to_vec()))
     }
@@ -75,7 +75,8 @@ fn is_word(key: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'?'))
 }
 
-/// A user's word inside a message: quoted, without control characters, never long.
+/// Quotes user input for a message. Escapes control characters and truncates the text to 60
+/// characters.
 pub fn quote(text: &str) -> String {
     const LONGEST: usize = 60;
     let mut shown: String = text

@@ -1,6 +1,6 @@
-//! Shell patterns of `*` and `?`.
+//! Glob matching with the wildcards `*` and `?`.
 
-/// Whether a name is as a pattern says. Both are short.
+/// Whether `name` matches a glob pattern. Uses backtracking, so both inputs must be short.
 pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
     match (pattern, name) {
         ([b'*', rest @ ..], _) => (0..=name.len()).any(|at| matches(rest, &name[at..])),

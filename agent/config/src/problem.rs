@@ -1,21 +1,22 @@
-//! What is wrong with a document, where, and what to do about it.
+//! Validation errors, with their position in the document and a hint for fixing them.
 
 use std::fmt;
 
-/// One thing that is wrong with a document.
+/// One validation error in a document.
 ///
 /// Neither `message` nor `hint` ever contains the value of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// The line, counted from 1; 0 when the place is unknown.
+    /// The line number, starting at 1, or 0 if the position is unknown.
     pub line: usize,
-    /// The column in characters, counted from 1; 0 when the place is unknown.
+    /// The column in characters, starting at 1, or 0 if the position is unknown.
     pub column: usize,
-    /// The field, for example `machine.network.interfaces[0].mtu`; empty for the whole input.
+    /// The field's path, such as `machine.network.interfaces[0].mtu`. Empty if the problem concerns
+    /// the whole input.
     pub path: String,
-    /// What is wrong.
+    /// The error message, which is printed after the path.
     pub message: String,
-    /// What would make it right, where that is known.
+    /// A suggestion for fixing the problem.
     pub hint: Option<String>,
     /// Whether the value conflicts with the pod subnet, so that another pod subnet may solve the problem.
     pub conflicts_with_pod_subnet: bool,
@@ -37,18 +38,19 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Every problem of one input, in the order of its lines. Never empty.
+/// All validation errors of one input, sorted by line. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problems(Vec<Problem>);
 
 impl Problems {
-    /// How many problems one answer holds. A megabyte of nonsense has tens of thousands, and
-    /// nobody reads past the first screens; the last entry then says how many were left out.
+    /// The maximum number of problems that are listed. A megabyte of garbage can have tens of
+    /// thousands, so a final entry reports how many were omitted.
     pub const MOST: usize = 200;
 
-    /// Sorts and shortens; `uncounted` more were never written down.
+    /// Sorts, deduplicates and truncates the problems. `unrecorded` is the number of further
+    /// problems that were only counted.
     pub(crate) fn new(mut problems: Vec<Problem>, uncounted: usize) -> Self {
-        debug_assert!(!problems.is_empty(), "a refusal names at least one problem");
+        debug_assert!(!problems.is_empty(), "a validation failure must have at least one problem");
         problems.sort();
         problems.dedup();
         let left_out = problems.len().saturating_sub(Self::MOST) + uncounted;
@@ -77,7 +79,8 @@ impl Problems {
         }])
     }
 
-    /// The same of a text that nobody has seen: places in it say nothing.
+    /// Clears the line and column numbers. Use this for generated text that the user has never
+    /// seen.
     #[must_use]
     pub fn without_places(mut self) -> Self {
         for problem in &mut self.0 {
@@ -86,20 +89,19 @@ impl Problems {
         self
     }
 
-    /// The same in other words.
+    /// Applies `edit` to each problem.
     pub(crate) fn told_by(mut self, tell: impl Fn(&mut Problem)) -> Self {
         self.0.iter_mut().for_each(tell);
         self
     }
 
-    /// The problems one by one.
     pub fn iter(&self) -> std::slice::Iter<'_, Problem> {
         self.0.iter()
     }
 
-    /// How many problems are listed.
+    /// Returns the number of listed problems.
     #[must_use]
-    #[allow(clippy::len_without_is_empty, reason = "a refusal is never empty")]
+    #[allow(clippy::len_without_is_empty, reason = "the list of problems is never empty")]
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -137,20 +139,20 @@ impl<'a> IntoIterator for &'a Problems {
     }
 }
 
-/// Why one value is not acceptable, before it is known where it was written.
+/// A validation error for one value, without the value's path or position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}{}", hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
 pub struct Fault {
-    /// What is wrong.
+    /// The error message, which is printed after the value's path.
     pub message: String,
-    /// What would make it right, where that is known.
+    /// A suggestion for fixing the value.
     pub hint: Option<String>,
     /// Whether the value conflicts with the pod subnet, so that another pod subnet may solve the problem.
     pub conflicts_with_pod_subnet: bool,
 }
 
 impl Fault {
-    /// One without a hint.
+    /// Creates an error without a hint.
     pub fn new(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -159,13 +161,13 @@ impl Fault {
         }
     }
 
-    /// Marks the fault as a conflict with the pod subnet.
+    /// Marks the error as a conflict with the pod subnet.
     pub(crate) fn about_pod_subnet(mut self) -> Self {
         self.conflicts_with_pod_subnet = true;
         self
     }
 
-    /// The same, with what to do about it.
+    /// Adds a suggestion for fixing the value.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self

@@ -1,4 +1,4 @@
-//! Bytes in; a valid bundle or every problem out.
+//! Parses and validates a document stream, and returns either a valid config or all problems.
 
 use std::ops::Range;
 
@@ -20,27 +20,31 @@ use crate::structure::{self, Structure};
 use crate::types::{KubernetesVersion, Role};
 use crate::yaml::Node;
 
-/// The largest input that is read: 1 MiB. Real ones are below 32 KiB.
+/// The maximum size of a config: 1 MiB. Real configs are smaller than 32 KiB.
 pub const LARGEST: usize = 1024 * 1024;
 
-/// Reads a document stream: one `MachineConfig`, perhaps one `ClusterSecrets`. The only way to a
-/// [`MachineConfig`]; all problems are found at once.
+/// Parses and validates a stream of one `MachineConfig` and an optional `ClusterSecrets` document.
+/// This is the only way to create a [`MachineConfig`].
 ///
 /// # Errors
-/// Every problem of the stream, in the order of its lines.
+///
+/// Returns all problems of the stream, sorted by line.
 pub fn read(bytes: &[u8]) -> Result<Bundle, Problems> {
     read_as(bytes, false, None)
 }
 
-/// Reads what a machine has accepted and stored, perhaps with an earlier release: rules that came later are not asked.
+/// Like [`read`], for a config that a machine has already accepted and stored. Skips the rules that
+/// were added in later releases.
 ///
 /// # Errors
-/// Every problem of the stream, in the order of its lines.
+///
+/// Returns all problems of the stream, sorted by line.
 pub fn read_stored(bytes: &[u8]) -> Result<Bundle, Problems> {
     read_as(bytes, true, None)
 }
 
-/// `version`: as if the document named this Kubernetes.
+/// Parses and validates a document stream. If `version` is set, it overrides
+/// `cluster.kubernetesVersion`.
 pub(crate) fn read_as(
     bytes: &[u8],
     stored: bool,
@@ -67,9 +71,9 @@ pub(crate) fn read_as(
         config = rules::machine(found.1, &mut report);
         stream.absorb(report);
     } else if stream.problems.is_empty() {
-        let hint = format!("one with apiVersion: {API_VERSION} and kind: {MACHINE_CONFIG}");
+        let hint = format!("add a document with apiVersion: {API_VERSION} and kind: {MACHINE_CONFIG}");
         return Err(Problems::whole_input(
-            "holds no MachineConfig document",
+            "the input has no MachineConfig document",
             hint,
         ));
     }
@@ -79,7 +83,8 @@ pub(crate) fn read_as(
         let mut report = Report::new(&node, stored);
         let (structure, document): (Structure, SecretsDocument) =
             shape(&node, CLUSTER_SECRETS, &mut report);
-        // Which of them a machine needs is said by its role alone.
+        // The required secrets depend on the role, so they cannot be validated without a valid
+        // role.
         if holder.role.is_some() {
             secrets = rules::secrets(document, &holder, &mut report);
         }
@@ -100,25 +105,26 @@ pub(crate) fn read_as(
     })
 }
 
-/// Reads a stream that holds one complete `ClusterSecrets` and nothing else: the file that
-/// machines' documents are made from.
+/// Parses and validates the cluster's secrets file, from which machine configs are generated. The
+/// stream must contain exactly one complete `ClusterSecrets` document.
 ///
 /// # Errors
-/// Every problem of the stream, in the order of its lines.
+///
+/// Returns all problems of the stream, sorted by line.
 pub fn read_secrets(bytes: &[u8]) -> Result<ClusterSecrets, Problems> {
     let text = text(bytes)?;
     let mut stream = Stream::parse(text);
     if let Some(other) = stream.take(MACHINE_CONFIG) {
         stream.problem(
             &other,
-            Fault::new("does not belong beside the cluster's secrets"),
+            Fault::new("the cluster secrets file must not contain a MachineConfig"),
         );
     }
     let Some(node) = stream.take(CLUSTER_SECRETS) else {
         stream.finish()?;
-        let hint = format!("one with apiVersion: {API_VERSION} and kind: {CLUSTER_SECRETS}");
+        let hint = format!("add a document with apiVersion: {API_VERSION} and kind: {CLUSTER_SECRETS}");
         return Err(Problems::whole_input(
-            "holds no ClusterSecrets document",
+            "the input has no ClusterSecrets document",
             hint,
         ));
     };
@@ -137,7 +143,7 @@ pub fn read_secrets(bytes: &[u8]) -> Result<ClusterSecrets, Problems> {
     secrets.ok_or_else(unexplained)
 }
 
-/// Whether a stream holds a cluster's secrets and no machine's config.
+/// Whether a stream has a `ClusterSecrets` document but no `MachineConfig`.
 #[must_use]
 pub fn holds_secrets_alone(bytes: &[u8]) -> bool {
     let Ok(text) = text(bytes) else { return false };
@@ -145,12 +151,12 @@ pub fn holds_secrets_alone(bytes: &[u8]) -> bool {
     stream.take(CLUSTER_SECRETS).is_some() && stream.take(MACHINE_CONFIG).is_none()
 }
 
-/// The text of an input that is not too large.
+/// Returns the input as text. Fails if the input is too large, is not UTF-8, or is a script.
 pub fn text(bytes: &[u8]) -> Result<&str, Problems> {
     if bytes.len() > LARGEST {
         return Err(Problems::whole_input(
-            "is larger than 1 MiB",
-            "that is the most that is read; real ones are below 32 KiB",
+            "the input is larger than the limit of 1 MiB",
+            "check that this is the right file; configs are usually smaller than 32 KiB",
         ));
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {
@@ -161,39 +167,41 @@ pub fn text(bytes: &[u8]) -> Result<&str, Problems> {
             line: good.matches('\n').count() + 1,
             column: line.chars().count() + 1,
             path: String::new(),
-            message: "is not UTF-8".to_owned(),
+            message: "the input is not valid UTF-8".to_owned(),
             hint: Some("save the file as UTF-8".to_owned()),
             conflicts_with_pod_subnet: false,
         };
         Problems::new(vec![problem], 0)
     })?;
-    // One that says what it is says it in a line of its own.
+    // A config may start with `#!` too, but then it has an `apiVersion:` line.
     let mut lines = text.lines();
     if text.starts_with("#!") && !lines.any(|line| line.starts_with("apiVersion:")) {
         return Err(Problems::whole_input(
-            "is a script",
-            "a machine runs none: it is given a MachineConfig, which machinectl gen config makes",
+            "the input is a script, not a config",
+            "machines do not run scripts; generate a MachineConfig with: machinectl gen config",
         ));
     }
     Ok(text)
 }
 
-/// Deserialises what the walk has made to fit.
+/// Checks a document against the schema and deserializes it. Invalid values are reported and
+/// replaced by placeholders, so deserialization cannot fail.
 fn shape<T: DeserializeOwned>(node: &Node, kind: &str, report: &mut Report<'_>) -> (Structure, T) {
     let mut structure = structure::walk(node, kind, report);
     let value = std::mem::take(&mut structure.value);
     let document = serde_json::from_value(value);
     (
         structure,
-        document.expect("the walk gives only what fits the document's type"),
+        document.expect("the schema check returns only values that match the document's type"),
     )
 }
 
 fn unexplained() -> Problems {
-    Problems::whole_input("is not valid", "no reason was found; please report this")
+    Problems::whole_input("the config is invalid", "validation gave no reason; please report this as a bug")
 }
 
-/// Inline manifests that hold Kubernetes Secrets are as secret as those are.
+/// Returns the byte ranges of the inline manifests that contain a Kubernetes Secret, so that they
+/// can be redacted.
 fn secret_manifests(config: &MachineConfig, root: &Node) -> Vec<Range<usize>> {
     let cluster = Path::root().key("cluster");
     let addon = config.network_addon().manifests();

@@ -1,4 +1,5 @@
-//! Configs as machines show them, taken again: `<redacted>` stands for a secret there, and is never one itself.
+//! Handles configs that were read back from a machine and are submitted again. They have
+//! `<redacted>` in place of each secret, which must never be accepted as a value.
 
 use machine_pki::REDACTED;
 
@@ -11,8 +12,9 @@ use crate::stream::Stream;
 use crate::structure;
 use crate::yaml::{Body, Node};
 
-/// A stream without its document of secrets, where each secret in it is redacted: a machine keeps those that it has.
-/// What remains keeps its lines.
+/// Removes the `ClusterSecrets` document from a stream if all of its secrets are redacted, so that
+/// the machine keeps its current secrets. Line numbers are preserved. Returns `None` for any other
+/// stream.
 #[must_use]
 pub fn without_redacted_secrets(bytes: &[u8]) -> Option<String> {
     let text = text(bytes).ok()?;
@@ -36,7 +38,7 @@ pub fn without_redacted_secrets(bytes: &[u8]) -> Option<String> {
     Some([lines[..from].concat(), blank, lines[to..].concat()].concat())
 }
 
-/// Whether every secret of a document is redacted.
+/// Whether the document has secrets and all of them are redacted.
 fn is_shown(node: &Node, text: &str) -> bool {
     let mut report = Report::new(node, true);
     let secrets = structure::walk(node, CLUSTER_SECRETS, &mut report).secrets;
@@ -47,7 +49,7 @@ fn is_shown(node: &Node, text: &str) -> bool {
     !secrets.is_empty() && secrets.iter().all(shown)
 }
 
-/// What is wrong with a document of secrets that are redacted, all of them or some.
+/// Returns the problems of a `ClusterSecrets` document in which some or all secrets are redacted.
 pub(crate) fn problems(node: &Node, text: &str) -> Vec<Problem> {
     let places = places(node);
     if places.is_empty() {
@@ -62,29 +64,30 @@ pub(crate) fn problems(node: &Node, text: &str) -> Vec<Problem> {
         conflicts_with_pod_subnet: false,
     };
     if is_shown(node, text) {
-        let hint = "leave this document out: a machine keeps the secrets that it has; a new one needs the cluster's own";
+        let hint = "omit this document to keep the machine's current secrets; a new machine needs the real cluster secrets";
         return vec![problem(
             node,
             &Path::root(),
-            "its secrets are redacted",
+            "all secrets in this document are redacted",
             hint,
         )];
     }
-    let hint = "write the secret itself; or leave this document out: a machine keeps the secrets that it has";
+    let hint = "replace it with the real secret, or omit this document to keep the machine's current secrets";
     let each = places.iter();
-    each.map(|(path, node)| problem(node, path, "is redacted", hint))
+    each.map(|(path, node)| problem(node, path, "the secret is redacted", hint))
         .collect()
 }
 
-/// Reports values of a config that stand for a secret: such a manifest, or a copy of one elsewhere.
+/// Reports each value of a `MachineConfig` that contains `<redacted>`, such as a manifest with a
+/// Secret.
 pub(crate) fn report(node: &Node, report: &mut Report<'_>) {
     for (path, _) in places(node) {
-        let fault = Fault::new(format!("holds {REDACTED}, which stands for a secret"));
-        report.later(&path, fault.hint("write what it was"));
+        let fault = Fault::new(format!("contains {REDACTED}, the placeholder for a hidden secret"));
+        report.later(&path, fault.hint("restore the original value"));
     }
 }
 
-/// Where a document says `<redacted>`.
+/// Returns the scalars that contain `<redacted>`, with their paths.
 fn places(node: &Node) -> Vec<(Path, &Node)> {
     let mut found = Vec::new();
     let mut left = vec![(Path::root(), node)];

@@ -1,4 +1,4 @@
-//! The reference that users read, made from the schema.
+//! Generates the config reference from the JSON Schema.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,8 @@ use serde_json::Value;
 use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG};
 use crate::schema::{definitions, resolve, words};
 
-/// `docs/config-reference.md`: every field with its type, default and description.
+/// Returns the content of `docs/config-reference.md`, which lists every field with its type,
+/// default and description.
 #[must_use]
 pub fn reference_markdown() -> String {
     let mut out = String::from(INTRODUCTION);
@@ -21,13 +22,13 @@ pub fn reference_markdown() -> String {
     out
 }
 
-/// One table: a shape, and every place that has it.
+/// One table of the reference: a schema definition, and the config paths that use it.
 struct Section {
     shape: String,
     places: Vec<String>,
 }
 
-/// Gathers the shapes below one, each once, in the order they are met.
+/// Collects a schema definition and all definitions below it, each once, in depth-first order.
 fn collect(path: &str, shape: &str, sections: &mut Vec<Section>) {
     match sections.iter_mut().find(|section| section.shape == shape) {
         Some(section) => section.places.push(path.to_owned()),
@@ -105,7 +106,7 @@ fn write_section(out: &mut String, kind: &str, section: &Section) {
             .iter()
             .map(|place| format!("`{place}`"))
             .collect();
-        let _ = write!(out, "At {}.\n\n", places.join(", "));
+        let _ = write!(out, "Used at {}.\n\n", places.join(", "));
     }
     out.push_str("| field | type | default | meaning |\n|---|---|---|---|\n");
     let required = schema.get("required").and_then(Value::as_array);
@@ -157,7 +158,7 @@ fn default(field: &Value) -> String {
     }
 }
 
-/// The description on one line; the words of an enumeration follow it.
+/// Returns a field's description on one line, followed by the descriptions of its enum values.
 fn description(field: &Value) -> String {
     let inner = resolve(field);
     let own = field
@@ -174,7 +175,7 @@ fn description(field: &Value) -> String {
     text
 }
 
-/// A name such as LACP stays one.
+/// Lower-cases the first letter, unless the text starts with an acronym such as LACP.
 fn lower_first(text: &str) -> String {
     if text.chars().take(2).all(char::is_uppercase) {
         return text.to_owned();

@@ -1,4 +1,5 @@
-//! Collects what is wrong with one document, and knows where each path was written.
+//! Collects the validation problems of one document, and finds the source position of each config
+//! path.
 
 use std::collections::HashSet;
 use std::str::FromStr;
@@ -7,22 +8,22 @@ use crate::path::{Path, Step};
 use crate::problem::{Fault, Problem};
 use crate::yaml::{Body, Node, Place};
 
-/// The problems of one document so far.
+/// The validation problems that have been found in one document so far.
 pub(crate) struct Report<'a> {
     root: &'a Node,
-    /// A machine runs by it already.
+    /// Whether a machine has already accepted and stored this document.
     stored: bool,
     problems: Vec<Problem>,
     left_out: usize,
-    /// Paths whose value was already reported and stands in as a placeholder. Rules over them
-    /// would only report the placeholder.
+    /// Paths whose value was reported and replaced by a placeholder. Later rules skip them, to
+    /// avoid errors about the placeholder.
     broken: HashSet<Path>,
-    /// Everything those are inside of.
+    /// The paths in `invalid`, and all of their ancestors.
     around_broken: HashSet<Path>,
 }
 
-/// Beyond this many, problems are only counted: a megabyte of nonsense must not cost seconds of
-/// searching for places and suggestions that nobody is going to read.
+/// Problems beyond this number are only counted. Finding positions and suggestions for a megabyte
+/// of garbage would take seconds.
 const KEPT: usize = 1000;
 
 impl<'a> Report<'a> {
@@ -37,17 +38,18 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The problems, and how many more were only counted.
+    /// Returns the recorded problems, and the number of further problems that were only counted.
     pub(crate) fn finish(self) -> (Vec<Problem>, usize) {
         (self.problems, self.left_out)
     }
 
-    /// Whether further problems are only counted.
+    /// Whether the limit is reached, so that further problems are only counted.
     pub(crate) fn is_full(&self) -> bool {
         self.problems.len() >= KEPT
     }
 
-    /// Reports the value at a path, unless it was reported already.
+    /// Reports an error at the position of the path's value, unless the path is already marked
+    /// invalid.
     pub(crate) fn value(&mut self, path: &Path, fault: Fault) {
         if self.sound(path) {
             let place = self.place(path);
@@ -55,15 +57,16 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Reports a value that earlier releases have accepted. What is stored passes: a rule that came later never takes the
-    /// config away from a machine that runs by it.
+    /// Reports an error for a rule that earlier releases did not have. Stored configs are exempt,
+    /// so that a new rule never invalidates the config of a running machine.
     pub(crate) fn later(&mut self, path: &Path, fault: Fault) {
         if !self.stored {
             self.wrong(path, fault);
         }
     }
 
-    /// Reports the key at the end of a path.
+    /// Reports an error at the position of the path's last key, unless the path is already marked
+    /// invalid.
     pub(crate) fn key(&mut self, path: &Path, fault: Fault) {
         if self.sound(path) {
             let place = if self.is_full() {
@@ -75,19 +78,19 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Reports at a known place, and never again at or below the path.
+    /// Reports an error at the given position, and suppresses further errors at or below the path.
     pub(crate) fn broken(&mut self, place: Place, path: &Path, fault: Fault) {
         self.push(place, path, fault);
         self.silence(path);
     }
 
-    /// Reports the value at a path as unusable, so that rules over several fields keep away.
+    /// Reports an error for a value, and marks the path invalid so that cross-field rules skip it.
     pub(crate) fn wrong(&mut self, path: &Path, fault: Fault) {
         self.value(path, fault);
         self.silence(path);
     }
 
-    /// Keeps rules away from a path that something else reports.
+    /// Marks a path invalid without reporting an error, because the error is reported elsewhere.
     pub(crate) fn silence(&mut self, path: &Path) {
         if self.broken.insert(path.clone()) {
             self.around_broken.extend(path.prefixes());
@@ -109,7 +112,7 @@ impl<'a> Report<'a> {
         });
     }
 
-    /// Where a reader looks for the value at a path.
+    /// Returns the source position to show for the value at a path.
     pub(crate) fn place(&self, path: &Path) -> Place {
         if self.is_full() {
             self.root.place
@@ -118,18 +121,18 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Whether neither the value nor anything it is part of was found broken.
+    /// Whether neither the path nor any of its ancestors is marked invalid.
     pub(crate) fn sound(&self, path: &Path) -> bool {
         self.broken.is_empty() || !path.prefixes().any(|prefix| self.broken.contains(&prefix))
     }
 
-    /// Whether also nothing inside the value was found broken: what a rule over several fields
-    /// must know.
+    /// Whether the path, its ancestors and everything below it are valid. Cross-field rules check
+    /// this first.
     pub(crate) fn whole(&self, path: &Path) -> bool {
         self.sound(path) && !self.around_broken.contains(path)
     }
 
-    /// Parses the text at a path, or reports why not.
+    /// Parses the text of the value at a path. On failure, reports the error and returns `None`.
     pub(crate) fn parse<T: FromStr<Err = Fault>>(&mut self, path: &Path, text: &str) -> Option<T> {
         match text.parse() {
             Ok(value) => Some(value),
@@ -140,7 +143,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Parses every text of a list, reporting each that is wrong.
+    /// Parses each entry of a list. Invalid entries are reported and omitted from the result.
     pub(crate) fn parse_all<T: FromStr<Err = Fault>>(
         &mut self,
         path: &Path,
@@ -151,8 +154,8 @@ impl<'a> Report<'a> {
             .collect()
     }
 
-    /// Where the key and the value at a path were written; for what was not written, the nearest
-    /// thing around it that was.
+    /// Returns the source positions of the key and the value at a path. For a missing field,
+    /// returns the position of its closest ancestor.
     fn locate(&self, path: &Path) -> (Place, Place) {
         let mut node = self.root;
         let mut found = (node.place, node.place);
@@ -164,8 +167,8 @@ impl<'a> Report<'a> {
                     else {
                         return (found.0, found.0);
                     };
-                    // An empty mapping or list has its place after the key; that of a collection
-                    // is its first entry. The key is what a reader looks for.
+                    // For a mapping or list, point at its key. Its own position is that of its
+                    // first entry, or after the key if it is empty.
                     let value = match &next.body {
                         Body::Map(_) | Body::List(_) => key.place,
                         _ => next.place,

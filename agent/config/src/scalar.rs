@@ -1,8 +1,9 @@
-//! What a plain scalar is where a document may hold anything.
+//! Infers the type of an unquoted YAML scalar, for fields that accept any value.
 
 use serde_json::{Number, Value};
 
-/// A plain scalar by YAML 1.2's core schema; none for a number JSON has no form for.
+/// Parses an unquoted scalar with YAML 1.2's core schema. Returns `None` for a number that JSON
+/// cannot represent.
 pub(crate) fn plain(text: &str) -> Option<Value> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     match text {
@@ -53,8 +54,8 @@ pub(crate) fn plain(text: &str) -> Option<Value> {
     Some(Value::String(text.to_owned()))
 }
 
-/// A plain scalar as kubeadm and kubelet read it, by YAML 1.1: `yes` and `off` are switches, a leading 0 makes an octal
-/// number, and digits may be apart.
+/// Parses an unquoted scalar with YAML 1.1 rules, as kubeadm and kubelet do: `yes` and `off` are
+/// booleans, a leading 0 means octal, and numbers may contain underscores.
 pub fn older(text: &str) -> Option<Value> {
     match text {
         "yes" | "Yes" | "YES" | "on" | "On" | "ON" => return Some(Value::Bool(true)),

@@ -1,4 +1,5 @@
-//! The shape of documents as JSON Schema: what editors check, and what [`crate::structure`] walks.
+//! The JSON Schema of the config documents. Editors use it, and [`crate::structure`] validates
+//! documents against it.
 
 use std::sync::OnceLock;
 
@@ -8,17 +9,19 @@ use serde_json::{Map, Value, json};
 
 use crate::document::{CLUSTER_SECRETS, MACHINE_CONFIG, MachineDocument, SecretsDocument};
 
-/// In a mapping's schema: the field that a text stands for where it is written in the mapping's place, or the fields of
-/// its parts, as `key=value:effect`.
+/// The schema keyword for a mapping that may be written as a string. It names the field that the
+/// string sets, or a pattern of fields such as `key=value:effect`.
 pub(crate) const TEXT_IS: &str = "x-text";
 
-/// The field that a switch stands for in the place of a mapping that has it.
+/// The field that is set if a boolean is written in place of a mapping.
 pub(crate) const SWITCH: &str = "enabled";
 
-/// In the schema of a list's entries: the fields that a key and its value stand for where a mapping is written in the list's place.
+/// The schema keyword for list entries that may be written as a mapping. It names the two fields
+/// that each key and value set.
 pub(crate) const PAIR_IS: &str = "x-pair";
 
-/// The JSON Schema (2020-12) of one document of either kind, for editors.
+/// Returns the JSON Schema (2020-12) of a `MachineConfig` or `ClusterSecrets` document, for
+/// editors.
 #[must_use]
 pub fn json_schema() -> Value {
     let mut definitions = definitions().clone();
@@ -35,7 +38,8 @@ pub fn json_schema() -> Value {
     })
 }
 
-/// Every named shape. Made once: schemars takes about a millisecond.
+/// Returns all named schema definitions. They are cached, because generating them takes about a
+/// millisecond.
 pub(crate) fn definitions() -> &'static Map<String, Value> {
     static DEFINITIONS: OnceLock<Map<String, Value>> = OnceLock::new();
     DEFINITIONS.get_or_init(|| {
@@ -48,7 +52,7 @@ pub(crate) fn definitions() -> &'static Map<String, Value> {
     })
 }
 
-/// Looks through a `$ref`.
+/// Returns the definition that a `$ref` points to, or the schema itself if it has no `$ref`.
 pub(crate) fn resolve(schema: &Value) -> &Value {
     let name = schema
         .get("$ref")
@@ -60,12 +64,12 @@ pub(crate) fn resolve(schema: &Value) -> &Value {
     }
 }
 
-/// Whether any text is meant.
+/// Whether the schema's type is `string`.
 pub(crate) fn is_text(schema: &Value) -> bool {
     schema.get("type") == Some(&json!("string"))
 }
 
-/// The words an enumeration accepts, if the schema is one, each with its description.
+/// Returns an enum's values with their descriptions, or `None` if the schema is not an enum.
 pub(crate) fn words(schema: &Value) -> Option<Vec<(&str, &str)>> {
     if let Some(words) = schema.get("enum").and_then(Value::as_array) {
         return Some(
@@ -91,8 +95,8 @@ pub(crate) fn words(schema: &Value) -> Option<Vec<(&str, &str)>> {
     variants.iter().map(word).collect()
 }
 
-/// A text is taken as it is written, so one that looks like a number or a switch needs no quotes, and may stand for
-/// some mappings.
+/// Extends a schema with the short forms that the parser accepts: unquoted numbers and booleans as
+/// strings, and the shorthands for mappings and lists.
 fn as_read(schema: &mut Value) {
     match schema {
         Value::Object(object) => {
@@ -134,8 +138,8 @@ fn as_read(schema: &mut Value) {
     }
 }
 
-/// Optional fields are left out, never `null`: removes the null that schemars allows for them,
-/// and number formats no editor knows.
+/// Removes the `null` that schemars allows for optional fields, which must be omitted instead. Also
+/// replaces number formats that editors do not know.
 fn simplify(schema: &mut Value) {
     match schema {
         Value::Object(object) => {

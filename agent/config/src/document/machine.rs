@@ -107,7 +107,7 @@ pub(crate) struct KubeletSection {
     /// Node annotations. An annotation that you remove here is removed from the node.
     #[serde(default)]
     pub(crate) node_annotations: BTreeMap<String, String>,
-    /// Taints the node registers with.
+    /// The taints with which the node registers.
     #[serde(default)]
     pub(crate) taints: Vec<TaintSection>,
     /// The node IP. If empty, `machine.nodeAddress` selects it.
@@ -123,7 +123,7 @@ pub(crate) struct KubeletSection {
 pub(crate) struct ArgSection {
     /// The flag without its dashes, for example `v`.
     pub(crate) name: String,
-    /// The value; may be empty.
+    /// The flag's value, which may be empty.
     pub(crate) value: String,
 }
 
@@ -132,12 +132,12 @@ pub(crate) struct ArgSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Taint", extend("x-text" = "key=value:effect"))]
 pub(crate) struct TaintSection {
-    /// The key, for example `example.com/dedicated`.
+    /// The taint's key, for example `example.com/dedicated`.
     pub(crate) key: String,
-    /// The value; may be empty.
+    /// The taint's value, which may be empty.
     #[serde(default)]
     pub(crate) value: String,
-    /// What happens to pods that do not tolerate it.
+    /// The taint's effect on pods that do not tolerate it.
     pub(crate) effect: TaintEffect,
 }
 

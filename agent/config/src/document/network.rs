@@ -35,7 +35,7 @@ pub(crate) struct NetworkSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "Host")]
 pub(crate) struct HostSection {
-    /// The address.
+    /// The IP address to which the names resolve.
     pub(crate) ip: String,
     /// The host names for this address.
     pub(crate) names: Vec<String>,

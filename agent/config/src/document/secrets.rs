@@ -19,11 +19,11 @@ use super::{API_VERSION, CLUSTER_SECRETS};
 pub(crate) struct SecretsDocument {
     /// Always `machined/v1`.
     #[schemars(extend("const" = API_VERSION))]
-    #[allow(dead_code, reason = "judged before the shape is")]
+    #[allow(dead_code, reason = "the field is validated before deserialization")]
     pub(crate) api_version: String,
     /// Always `ClusterSecrets`.
     #[schemars(extend("const" = CLUSTER_SECRETS))]
-    #[allow(dead_code, reason = "judged before the shape is")]
+    #[allow(dead_code, reason = "the field is validated before deserialization")]
     pub(crate) kind: String,
     /// The CA of the machine API's servers and clients.
     #[serde(rename = "machineCA")]
@@ -101,9 +101,9 @@ pub(crate) struct RegistryClientSection {
     /// The password or the token.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) password: Option<Secret>,
-    /// A client certificate, PEM.
+    /// A client certificate for the registry, in PEM.
     pub(crate) certificate: Option<String>,
-    /// Its private key, PEM.
+    /// The client certificate's private key, in PEM.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) key: Option<Secret>,
 }
@@ -114,9 +114,10 @@ pub(crate) struct RegistryClientSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "MachineIdentity")]
 pub(crate) struct IdentitySection {
-    /// The certificate, PEM, signed by `machineCA`; its common name is the machine's hostname.
+    /// The worker's certificate in PEM, signed by `machineCA`. Its common name is the machine's
+    /// hostname.
     pub(crate) certificate: String,
-    /// Its private key, PEM (PKCS#8).
+    /// The certificate's private key, in PEM (PKCS#8).
     #[schemars(with = "String", extend("writeOnly" = true))]
     pub(crate) key: Secret,
 }
@@ -128,9 +129,9 @@ pub(crate) struct IdentitySection {
 pub(crate) struct EtcdClientSection {
     /// The CA certificate of the external etcd's servers, in PEM.
     pub(crate) ca: String,
-    /// The client certificate, PEM.
+    /// The client certificate, in PEM.
     pub(crate) certificate: String,
-    /// Its private key, PEM.
+    /// The client certificate's private key, in PEM.
     #[schemars(with = "String", extend("writeOnly" = true))]
     pub(crate) key: Secret,
 }
@@ -140,9 +141,9 @@ pub(crate) struct EtcdClientSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "CertificateAuthority")]
 pub(crate) struct CaSection {
-    /// The certificate, PEM.
+    /// The CA certificate, in PEM.
     pub(crate) certificate: String,
-    /// Its private key, PEM (PKCS#8). Required on a control plane machine, refused on a worker.
+    /// The CA's private key, in PEM (PKCS#8). Required on a control plane, and refused on a worker.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) key: Option<Secret>,
 }
@@ -152,9 +153,9 @@ pub(crate) struct CaSection {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schemars(rename = "ServiceAccount")]
 pub(crate) struct ServiceAccountSection {
-    /// The private key, PEM. Required on a control plane machine, refused on a worker.
+    /// The private key, in PEM. Required on a control plane, and refused on a worker.
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     pub(crate) key: Option<Secret>,
-    /// The public key, PEM.
+    /// The public key, in PEM.
     pub(crate) public: String,
 }

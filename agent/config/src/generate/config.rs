@@ -1,4 +1,4 @@
-//! A machine's config, as a person would write it.
+//! Writes a machine's config as readable YAML.
 
 use super::{ClusterDescription, NodeDescription};
 use crate::write::Writer;
@@ -27,7 +27,8 @@ pub(super) fn write_config(
     let elsewhere = elsewhere.iter().any(|list| !list.is_empty());
     let control_planes = cluster.nodes.iter();
     let control_planes = control_planes.filter(|node| node.role.is_control_plane());
-    // Alone a machine has nobody to look for, nor to let in.
+    // A single control plane with its own etcd has no peers to discover or to allow through the
+    // firewall.
     if control_planes.count() > 1 || cluster.control_planes.len() > 1 || elsewhere {
         out.list(2, "controlPlanes", &cluster.control_planes);
     }

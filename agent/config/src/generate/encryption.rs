@@ -1,26 +1,27 @@
-//! From one key of Kubernetes Secrets to the next, in steps that all control planes take before the next one begins: what
-//! any of them writes, each can read at any time.
+//! Rotates the key that encrypts Kubernetes Secrets in etcd. All control planes complete each step
+//! before the next one starts, so every API server can always decrypt what the others write.
 
 use machine_pki::{PkiError, Secret, random_encryption_key};
 
 use crate::secrets::EncryptionKeys;
 
-/// What the control planes do with the keys that they get.
+/// A step in the rotation of the encryption key for Kubernetes Secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// They can read with a new key.
+    /// The API servers can decrypt with the new key, but still encrypt with the old one.
     Learn,
-    /// They write with it.
+    /// The API servers encrypt with the new key.
     Use,
-    /// They know it alone.
+    /// The API servers have only the new key.
     Forget,
 }
 
 impl EncryptionKeys {
-    /// The step after the last one that was taken, and the keys with which it is.
+    /// Returns the next rotation step and the keys that apply it.
     ///
     /// # Errors
-    /// If the operating system gives no random bytes.
+    ///
+    /// Fails if the operating system provides no random bytes.
     pub fn following(&self) -> Result<(Step, Self), PkiError> {
         let keys = |key: &Option<Secret>, next, previous| Self {
             key: key.clone(),
@@ -37,7 +38,8 @@ impl EncryptionKeys {
         })
     }
 
-    /// The keys before the last step; none where that cannot be told from these.
+    /// Returns the keys as they were before the last rotation step, or `None` if no rotation is in
+    /// progress.
     #[must_use]
     pub fn preceding(&self) -> Option<Self> {
         let (key, next) = match (&self.next, &self.previous) {
@@ -53,7 +55,7 @@ impl EncryptionKeys {
     }
 }
 
-/// As they are called in a document.
+/// Returns the keys that are set, each with its field name in the `ClusterSecrets` document.
 pub(super) fn fields(keys: &EncryptionKeys) -> impl Iterator<Item = (&'static str, &Secret)> {
     let fields = [
         ("encryptionKey", &keys.key),
@@ -65,8 +67,9 @@ pub(super) fn fields(keys: &EncryptionKeys) -> impl Iterator<Item = (&'static st
         .filter_map(|(name, key)| Some((name, key.as_ref()?)))
 }
 
-/// A document stream with other keys and every other line as it was. Whoever uses it reads it first: keys that are not on
-/// lines of their own are not found.
+/// Replaces the encryption keys in a document stream and leaves all other lines unchanged. The
+/// caller must parse the result to verify it, because a key that is not on its own line is not
+/// found.
 #[must_use]
 pub fn with_encryption(text: &Secret, keys: &EncryptionKeys) -> Secret {
     let names = [
@@ -81,12 +84,12 @@ pub fn with_encryption(text: &Secret, keys: &EncryptionKeys) -> Secret {
         let value = line.strip_prefix("kind:").unwrap_or_default();
         value.trim().trim_matches(['"', '\'']) == crate::document::CLUSTER_SECRETS
     };
-    // Beside the old ones, else at the beginning.
+    // Insert the keys where the old ones were, or else after the `kind` line.
     let place = text
         .lines()
         .position(is_key)
         .or_else(|| text.lines().position(kind));
-    // Room enough from the beginning: a text that grows leaves copies of itself behind.
+    // Allocate enough up front: a reallocation would leave copies of the secrets in memory.
     let mut new = String::with_capacity(text.len() + 256);
     for (number, line) in text.split_inclusive('\n').enumerate() {
         if !is_key(line) {

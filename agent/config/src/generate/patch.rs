@@ -1,5 +1,4 @@
-//! What a config gets from others: from that of a machine that the cluster has, and from files that somebody wrote once for
-//! several machines.
+//! Merges a base config and the user's patch files into a generated config.
 
 use machine_pki::Secret;
 
@@ -10,14 +9,15 @@ use crate::problem::{Fault, Problem, Problems};
 use crate::write::Writer;
 use crate::yaml::{self, Body, Node, Place};
 
-/// A part of a `MachineConfig` that goes over what is made.
+/// A partial `MachineConfig` that is merged into generated configs.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Patch {
-    /// What a person calls it: a file's name.
+    /// The patch's name in error messages, usually a file name.
     pub name: String,
-    /// Its text. Mappings are merged, anything else replaces what is there, and `null` takes it away.
+    /// The patch's YAML. Mappings are merged, `null` removes a field, and any other value replaces
+    /// the existing one.
     pub text: Secret,
-    /// The machine's name or its role; none: it is for all.
+    /// The hostname or role to which the patch applies. `None` applies it to all machines.
     pub whom: Option<String>,
 }
 
@@ -28,10 +28,11 @@ impl Patch {
     }
 }
 
-/// What of `machine` is seldom one machine's own.
+/// The `machine` fields that are inherited from the base config, because they are usually the same
+/// on all machines.
 const SHARED: [&str; 3] = ["nodeAddress", "certSANs", "containerd"];
 
-/// The config with what others say, as text.
+/// Returns the config's text after merging in the base config and the machine's patches.
 pub(super) fn patched(
     config: String,
     cluster: &ClusterDescription,
@@ -45,9 +46,9 @@ pub(super) fn patched(
     if cluster.like.is_none() && patches.peek().is_none() {
         return Ok(config);
     }
-    let mut document = root("the config", &config)?;
+    let mut document = root("the generated config", &config)?;
     if let Some(like) = &cluster.like {
-        let mut like = first("the cluster's config", like.expose())?;
+        let mut like = first("the cluster's existing config", like.expose())?;
         if let Some(machine) = field(&mut like, "machine") {
             retain(machine, |key| SHARED.contains(&key));
         }
@@ -55,7 +56,7 @@ pub(super) fn patched(
         fill(&mut document, like);
     }
     for patch in patches {
-        // A template may have left nothing.
+        // A templated patch may be empty.
         if !parsed(&patch.name, patch.text.expose())?.is_empty() {
             overlay(&mut document, root(&patch.name, patch.text.expose())?);
         }
@@ -65,7 +66,7 @@ pub(super) fn patched(
     Ok(out.finish())
 }
 
-/// Names the file and the line of what a patch has brought.
+/// Prefixes each problem that a patch caused with the patch's file name, line and column.
 pub(super) fn placed(
     problems: Problems,
     cluster: &ClusterDescription,
@@ -78,7 +79,8 @@ pub(super) fn placed(
         }
     }
     problems.told_by(|problem| {
-        // Where it says nothing of a field, what the field belongs to. What came last is what holds.
+        // If no patch sets the field, use its closest parent. Among equal matches, the last patch
+        // wins.
         let around = |path: &str| match problem.path.strip_prefix(path) {
             Some("") => true,
             Some(rest) => rest.starts_with(['.', '[']) && !matches!(path, "machine" | "cluster"),
@@ -129,7 +131,8 @@ fn refused(name: &str, problems: Problems) -> GenerateError {
     }
 }
 
-/// The first document of a stream that machines' own files are: secrets come behind it.
+/// Returns the first document that has a `machine` section. A machine's file may also contain its
+/// secrets.
 fn first(name: &str, text: &str) -> Result<Node, GenerateError> {
     let mut roots = parsed(name, text)?;
     let own = |root: &Node| root.get("machine").is_some();
@@ -144,14 +147,14 @@ fn root(name: &str, text: &str) -> Result<Node, GenerateError> {
     match (roots.pop(), roots.is_empty()) {
         (Some(root), true) if matches!(root.body, Body::Map(_)) => match directive(&root) {
             Some(place) => {
-                let fault = Fault::new("is for patches of Kubernetes and Talos")
-                    .hint("null takes a field away; anything but a mapping replaces what is there");
+                let fault = Fault::new("this Kubernetes and Talos patch directive is not supported")
+                    .hint("use null to remove a field; any value other than a mapping replaces the existing value");
                 Err(one(name, place, DIRECTIVE, fault))
             }
             None => Ok(root),
         },
         (Some(root), true) if root.entries().iter().any(|entry| entry.get("op").is_some()) => {
-            let fault = Fault::new("is a JSON patch (RFC 6902), which is not supported")
+            let fault = Fault::new("the file is a JSON patch (RFC 6902), which is not supported")
                 .hint("write the part of the config that changes, such as cluster: {name: test}; null removes a field");
             Err(one(name, root.place, "", fault))
         }
@@ -159,7 +162,7 @@ fn root(name: &str, text: &str) -> Result<Node, GenerateError> {
     }
 }
 
-/// By which other tools' patches say what is to be done.
+/// The key of a strategic merge patch directive, which is not supported.
 const DIRECTIVE: &str = "$patch";
 
 fn directive(node: &Node) -> Option<Place> {
@@ -174,8 +177,8 @@ fn directive(node: &Node) -> Option<Place> {
 }
 
 fn no_mapping(name: &str) -> GenerateError {
-    let fault = Fault::new("is not one mapping")
-        .hint("write machine: or cluster:, and below it what is to be otherwise");
+    let fault = Fault::new("the file must contain exactly one YAML mapping")
+        .hint("write machine: or cluster:, with the fields to change below it");
     one(name, Place { line: 1, column: 1 }, "", fault)
 }
 

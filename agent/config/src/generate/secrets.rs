@@ -1,4 +1,4 @@
-//! The cluster's secrets, and which part of them a machine holds.
+//! Generates the cluster secrets, and selects the subset that each role gets.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -17,18 +17,22 @@ use crate::secrets::{
 };
 use crate::write::Writer;
 
-/// Makes a new cluster's secrets: the text of a `ClusterSecrets` document.
+/// Generates the secrets of a new cluster, as the text of a `ClusterSecrets` document.
 ///
 /// # Errors
-/// If the operating system gives no random bytes, or `now` fits no certificate.
+///
+/// Fails if the operating system provides no random bytes, or if `now` is out of range for a
+/// certificate.
 pub fn secrets(now: SystemTime) -> Result<Secret, GenerateError> {
     secrets_with(None, now)
 }
 
-/// The same of a cluster whose etcd is outside of it, where a client of that is given.
+/// Like [`new_secrets`], and includes the client credentials for an external etcd if they are
+/// given.
 ///
 /// # Errors
-/// As [`secrets`].
+///
+/// The same as for [`new_secrets`].
 pub fn secrets_with(
     external_etcd: Option<EtcdClient>,
     now: SystemTime,
@@ -63,7 +67,7 @@ pub fn secrets_with(
     }))
 }
 
-/// The machine authority of secrets that lack nothing.
+/// Returns the machine CA, or an error if the secrets lack any required key.
 pub(super) fn authority(secrets: &ClusterSecrets) -> Result<Authority, GenerateError> {
     if let Some(missing) = missing(secrets) {
         return Err(GenerateError::Incomplete { missing });
@@ -95,7 +99,7 @@ fn missing(secrets: &ClusterSecrets) -> Option<&'static str> {
     }
 }
 
-/// What a worker introduces itself with: good for a year, in its name alone.
+/// Issues a worker's initial certificate, which is valid for one year and only for that worker.
 pub(super) fn identity(
     authority: &Authority,
     hostname: &str,
@@ -111,7 +115,7 @@ pub(super) fn identity(
         lifetime: Lifetime::LEAF,
     };
     for san in sans {
-        // What is no name either is refused below, with its place.
+        // An invalid DNS name is rejected later, when the config is validated, with its position.
         match san.parse() {
             Ok(ip) => drop(request.ips.insert(ip)),
             Err(_) => drop(request.dns.insert(san.clone())),
@@ -124,7 +128,8 @@ pub(super) fn identity(
     })
 }
 
-/// What every control plane machine holds: all but what another etcd than theirs would need.
+/// Returns the secrets for a control plane: everything, with either the etcd CA or the external
+/// etcd credentials.
 pub(super) fn control_planes_part(
     secrets: &ClusterSecrets,
     external_etcd: bool,
@@ -143,7 +148,8 @@ pub(super) fn control_planes_part(
     }
 }
 
-/// What every machine of role `etcd` holds: what its member and its own API sign with.
+/// Returns the secrets for a dedicated etcd machine: the etcd CA, the machine CA and the backup
+/// credentials.
 pub(super) fn etcds_part(secrets: &ClusterSecrets) -> Result<ClusterSecrets, GenerateError> {
     let Some(etcd_ca) = secrets.etcd_ca.clone() else {
         return Err(GenerateError::Incomplete { missing: "etcdCA" });
@@ -164,7 +170,8 @@ pub(super) fn etcds_part(secrets: &ClusterSecrets) -> Result<ClusterSecrets, Gen
     })
 }
 
-/// What every worker may hold: two certificates to trust, and the token its kubelet begins with.
+/// Returns the secrets that all workers share: two CA certificates without keys, the bootstrap
+/// token, and the registry and proxy credentials.
 pub(super) fn workers_part(secrets: &ClusterSecrets) -> ClusterSecrets {
     let public = |ca: &CaPair| CaPair {
         certificate: ca.certificate.clone(),
@@ -186,7 +193,7 @@ pub(super) fn workers_part(secrets: &ClusterSecrets) -> ClusterSecrets {
     }
 }
 
-/// The text of a `ClusterSecrets` document.
+/// Serializes the secrets as a `ClusterSecrets` document.
 #[must_use]
 pub fn write_secrets(secrets: &ClusterSecrets) -> Secret {
     let mut out = Writer::document(crate::document::CLUSTER_SECRETS);

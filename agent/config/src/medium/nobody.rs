@@ -1,6 +1,7 @@
-//! What firmware says in the place of a serial number or UUID that its maker has left out: many machines have it alike.
+//! Detects the placeholder serial numbers and UUIDs that firmware reports if the vendor set none.
+//! Many machines share these values.
 
-/// In small letters, without blanks and marks.
+/// Common placeholder texts, in lower case and without spaces or punctuation.
 const WORDS: [&str; 22] = [
     "chassisserialnumber",
     "default",
@@ -26,7 +27,7 @@ const WORDS: [&str; 22] = [
     "unknown",
 ];
 
-/// UUIDs of whole series of boards, as they are printed and with the bytes of their first parts the other way round.
+/// UUIDs that whole motherboard series share, each also with its first three groups byte-swapped.
 const UUIDS: [&str; 4] = [
     "03000200040005000006000700080009",
     "00020003000400050006000700080009",
@@ -34,17 +35,17 @@ const UUIDS: [&str; 4] = [
     "785634123412785690abcddeefaabbcc",
 ];
 
-/// Digits as somebody counts who has to fill in some.
+/// Counting sequences that vendors use as filler.
 const COUNTED: [&str; 3] = [
     "0123456789abcdef0123456789abcdef",
     "12345678901234567890123456789012",
     "abcdefghijklmnopqrstuvwxyz",
 ];
 
-/// Fewer may well be a number that somebody gave.
+/// The minimum length of a filler sequence. A shorter one may be a real serial number.
 const RUN: usize = 5;
 
-/// Whether a serial number, UUID or hardware address says nothing about one machine.
+/// Whether a serial number, UUID or MAC address is a placeholder that does not identify a machine.
 #[must_use]
 pub fn is_nobodys(name: &str) -> bool {
     let kept = name.chars().filter(|c| c.is_alphanumeric());

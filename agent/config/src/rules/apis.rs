@@ -1,24 +1,29 @@
-//! Resources of Kubernetes' API that a minor no longer serves, by the table that `image/flags.sh` writes.
+//! Lists the Kubernetes API resources that a minor version no longer serves, from the table that
+//! `image/flags.sh` generates.
 
-/// `GROUP/VERSION RESOURCE KIND MINOR…`
+/// One line per resource: `GROUP/VERSION RESOURCE KIND MINOR…`, with the minor versions that serve
+/// it.
 const APIS: &str = include_str!("known/apis.txt");
 
-/// A version of a resource that the minor before has served.
+/// An API version of a resource that the previous Kubernetes minor version served, and this one
+/// does not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovedApi {
-    /// Such as `scheduling.k8s.io/v1alpha1`.
+    /// The API group and version, such as `scheduling.k8s.io/v1alpha1`.
     pub api_version: &'static str,
-    /// In a path.
+    /// The resource's name in API URLs.
     pub resource: &'static str,
-    /// In a manifest.
+    /// The resource's `kind` in manifests.
     pub kind: &'static str,
-    /// Whether both minors serve it in another version. Without one, its objects cannot be read any more.
+    /// Whether both minor versions serve the resource in another API version. If not, its objects
+    /// become unreadable.
     pub lives_on: bool,
-    /// Whether nothing else is served in that version.
+    /// Whether the whole API version is removed, not only this resource.
     pub with_its_version: bool,
 }
 
-/// Those of this minor of Kubernetes 1. None where it is not in the table.
+/// Returns the APIs that Kubernetes 1.`minor` removes. The list is empty if that version is not in
+/// the table.
 #[must_use]
 pub fn removed_apis(minor: u16) -> Vec<RemovedApi> {
     let rows = |minor: u16| -> Vec<[&'static str; 3]> {

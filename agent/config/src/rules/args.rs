@@ -1,4 +1,4 @@
-//! Command line arguments of the programs the agent runs.
+//! Validates the extra command line arguments of kubelet, etcd and the control plane components.
 
 use super::files::{is_there, reads_missing};
 use super::flags::{LATER_GATES, LATER_OWNED};
@@ -12,11 +12,11 @@ use crate::report::Report;
 pub(crate) use crate::types::Program;
 use crate::types::{Arg, KubernetesVersion};
 
-/// The oldest minor version there is.
+/// The oldest supported Kubernetes minor version.
 const OLDEST: u16 = 20;
 
-/// Judges a program's `extraArgs`. Without a version its gates are left alone: the version itself
-/// is what is wrong then.
+/// Validates a component's `extraArgs`. `version` is `None` if the Kubernetes version is invalid;
+/// the version-specific checks are then skipped.
 pub(super) fn judge(
     args: Vec<ArgSection>,
     program: Program,
@@ -59,14 +59,16 @@ pub(super) fn judge(
         .collect()
 }
 
-/// Whether whoever shows no credentials is heard, and the first minor version where that can be for some paths alone.
+/// The API server flag that allows requests without credentials.
 pub(super) const ANONYMOUS: &str = "anonymous-auth";
+/// The first Kubernetes minor version that can limit anonymous access to specific paths.
 pub(super) const ANONYMOUS_BY_PATH: u16 = 32;
 
-/// How names of arguments end whose file a program reads before it serves.
+/// The suffixes of flags whose value is a file that the component reads at startup.
 const READ: [&str; 5] = ["-certfile", "-config", "-file", "-keyfile", "config"];
 
-/// What every machine has, and a pod too, beside what it makes for Kubernetes.
+/// Paths that exist on every machine and in every pod, in addition to the generated Kubernetes
+/// files.
 const EVERYWHERE: [&str; 7] = [
     "/dev",
     "/etc/hosts",
@@ -77,8 +79,9 @@ const EVERYWHERE: [&str; 7] = [
     "/sys",
 ];
 
-/// Judges files that arguments name: programs do not start without them. `there`: which there may be beside the
-/// machine's own, and what to do.
+/// Checks that the files named in arguments will exist, because a component does not start without
+/// them. `exists` accepts paths in addition to the machine's standard files, and `hint` is shown
+/// for a missing file.
 pub(super) fn files(
     args: &[Arg],
     program: Program,
@@ -92,10 +95,10 @@ pub(super) fn files(
         let there = |path: &std::path::Path| {
             there(path) || is_there(path) || EVERYWHERE.iter().any(|known| path.starts_with(known))
         };
-        // Of a flag that is none its file says nothing.
+        // Skip the file check if the flag's name is invalid.
         let read = READ.iter().any(|end| name.ends_with(end)) && report.sound(&at.key("name"));
         if read && !is_owned(program, name) && reads_missing(name, value, there) {
-            let fault = Fault::new("names a file that the program would not find");
+            let fault = Fault::new("refers to a file that will not exist when the component starts");
             report.later(&at.key("value"), fault.hint(hint));
         }
     }
@@ -104,32 +107,32 @@ pub(super) fn files(
 fn name(name: &str) -> Result<(), Fault> {
     let bare = name.trim_start_matches('-');
     if bare.is_empty() {
-        return Err(Fault::new("is empty").hint("write the flag's name, for example v"));
+        return Err(Fault::new("the flag name is empty").hint("write the flag's name without dashes, for example v"));
     }
     if bare != name {
-        return Err(Fault::new("starts with dashes").hint(format!("write {}", quote(bare))));
+        return Err(Fault::new("the flag name must not start with dashes").hint(format!("write the name as {}", quote(bare))));
     }
     if let Some((bare, _)) = name.split_once('=') {
-        let hint = format!("write name: {bare}, and the rest as value");
-        return Err(Fault::new("contains its value").hint(hint));
+        let hint = format!("write name: {bare}, and put the text after = in value");
+        return Err(Fault::new("the flag name must not contain = and a value").hint(hint));
     }
     if name.contains('_') && !name.contains('-') {
-        let hint = format!("write {}", name.replace('_', "-"));
-        return Err(Fault::new("has underscores").hint(hint));
+        let hint = format!("write the name as {}", name.replace('_', "-"));
+        return Err(Fault::new("the flag name has underscores instead of dashes").hint(hint));
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if name.len() > 100 || !name.bytes().all(allowed) {
-        return Err(Fault::new("is not a flag's name").hint("letters, digits and dashes"));
+        return Err(Fault::new("is not a valid flag name").hint("use only letters, digits and dashes"));
     }
     Ok(())
 }
 
-/// Whether the program of this minor version knows the flag.
+/// Checks that the component supports the flag in this Kubernetes version.
 pub(super) fn knows(flag: &str, program: Program, version: KubernetesVersion) -> Result<(), Fault> {
     suits(flag, program, version, GATES)
 }
 
-/// The same by a table.
+/// Checks a flag against a table of the versions in which flags were added and removed.
 fn suits(
     name: &str,
     program: Program,
@@ -140,14 +143,14 @@ fn suits(
     for gate in gates.iter().filter(concerned) {
         if version.at_least(gate.gone) {
             let message = format!(
-                "{program} no longer knows --{name} (gone with v1.{})",
+                "{program} no longer supports --{name} (removed in v1.{})",
                 gate.gone
             );
             return Err(Fault::new(message).hint(gate.instead));
         }
         if !version.at_least(gate.since) {
             let message = format!(
-                "{program} {version} does not know --{name} (new in v1.{})",
+                "{program} {version} does not support --{name} (added in v1.{})",
                 gate.since
             );
             return Err(Fault::new(message).hint(gate.instead));
@@ -156,13 +159,14 @@ fn suits(
     Ok(())
 }
 
-/// A flag may be gone and once have been the agent's; that it is gone says more.
+/// Rejects flags that the agent manages, and etcd's removed `experimental-` flags. Removal is
+/// reported first, because it is the more useful error.
 fn theirs(name: &str, program: Program, version: Option<KubernetesVersion>) -> Result<(), Fault> {
     // etcd 3.7 comes with Kubernetes 1.37.
     let minor = version.map_or(0, KubernetesVersion::minor);
     if program == Program::Etcd && minor >= 37 && name.starts_with("experimental-") {
-        let message = format!("etcd 3.7 no longer knows --{name}");
-        return Err(Fault::new(message).hint("use the flag without experimental-, or a gate"));
+        let message = format!("etcd 3.7 no longer supports --{name}");
+        return Err(Fault::new(message).hint("drop the experimental- prefix, or use the equivalent feature gate"));
     }
     others(name, program, OWNED)
 }
@@ -171,37 +175,37 @@ fn others(name: &str, program: Program, owned: &[Owned]) -> Result<(), Fault> {
     let mut owned = owned.iter();
     let owns = |one: &&Owned| one.programs.contains(&program) && one.flags.contains(&name);
     owned.find(owns).map_or(Ok(()), |owned| {
-        Err(Fault::new(format!("--{name} is set by the agent")).hint(owned.instead))
+        Err(Fault::new(format!("--{name} is managed by the agent and cannot be set")).hint(owned.instead))
     })
 }
 
-/// Whether the agent sets it itself.
+/// Whether the agent sets this flag, so that a config must not set it.
 pub fn is_owned(program: Program, name: &str) -> bool {
     others(name, program, OWNED).is_err()
 }
 
-/// Whether systemd would make something else of a unit's argument: it splits the command line where
-/// there are blanks.
+/// Whether a value has characters that systemd would interpret in a unit's command line:
+/// whitespace, quotes, backslashes or `$`.
 pub(super) fn splits(value: &str) -> bool {
     let splits = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\\' | '$');
     value.chars().any(splits)
 }
 
-/// Values are never quoted in messages: an argument can carry a password.
+/// Checks an argument's value. Errors never quote the value, because it may contain a password.
 fn value(
     arg: &ArgSection,
     program: Program,
     version: Option<KubernetesVersion>,
 ) -> Result<(), Fault> {
     if arg.value.chars().any(char::is_control) {
-        return Err(Fault::new("contains control characters").hint("write it on one line"));
+        return Err(Fault::new("must not contain control characters").hint("write the value on one line"));
     }
     if arg.value.len() > 16 * 1024 {
-        return Err(Fault::new("is longer than 16 KiB"));
+        return Err(Fault::new("must not be longer than 16 KiB"));
     }
     if program == Program::Kubelet && splits(&arg.value) {
-        let hint = "write it without, or use machine.kubelet.extraConfig";
-        return Err(Fault::new("contains blanks, quotes, backslashes or $").hint(hint));
+        let hint = "remove these characters, or use machine.kubelet.extraConfig";
+        return Err(Fault::new("must not contain whitespace, quotes, backslashes or $").hint(hint));
     }
     let Some(version) = version else {
         return Ok(());
@@ -213,10 +217,10 @@ fn value(
     });
     match gate {
         Some(gate) => {
-            // What holds for every version is not one's.
+            // Mention the version only if the restriction does not apply to all versions.
             let message = match gate.gone {
                 ..=OLDEST => gate.message.to_owned(),
-                _ => format!("{} in {version}", gate.message),
+                _ => format!("{} in Kubernetes {version}", gate.message),
             };
             Err(Fault::new(message).hint(gate.instead))
         }

@@ -1,4 +1,4 @@
-//! Copies of etcd's data: how often, how many, and where to.
+//! Validates the etcd backup settings: the interval, the retention and the S3 storage.
 
 use std::time::Duration;
 
@@ -10,18 +10,19 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{BackupStore, EtcdBackup};
 
-/// Each costs the disk and a processor for a while; nobody wants an older one than a month's.
+/// The shortest and longest backup interval. Each backup uses disk and CPU for a while, and a
+/// backup older than a month is of little use.
 const INTERVAL: (Duration, Duration) = (
     Duration::from_secs(15 * 60),
     Duration::from_secs(30 * 24 * 3600),
 );
 
-/// How public keys of `age` begin that outlast quantum computers.
+/// The prefix of post-quantum `age` public keys.
 pub(crate) const POST_QUANTUM: &str = "age1pq1";
 
-const URL: &str = "write https://HOST or https://HOST:PORT";
+const URL: &str = "write the URL as https://HOST or https://HOST:PORT";
 
-/// Judges `backup`.
+/// Validates `cluster.etcd.backup`.
 pub(super) fn judge(
     section: Option<EtcdBackupSection>,
     at: &Path,
@@ -32,11 +33,11 @@ pub(super) fn judge(
     let interval = duration::or_days(&section.interval);
     let fault = match interval {
         Some(interval) if (least..=most).contains(&interval) => None,
-        Some(_) => Some(Fault::new("is not between 15m and 30d")),
-        None => Some(Fault::new("is not a duration")),
+        Some(_) => Some(Fault::new("the backup interval must be between 15m and 30d")),
+        None => Some(Fault::new("the backup interval is not a valid duration")),
     };
     if let Some(fault) = fault {
-        report.value(&at.key("interval"), fault.hint("for example 6h or 7d"));
+        report.value(&at.key("interval"), fault.hint("use a duration such as 6h or 7d"));
     }
     let keep = count(section.keep, 100, &at.key("keep"), report);
     let store = section
@@ -51,8 +52,8 @@ pub(super) fn judge(
 
 fn count(asked: u32, most: u32, at: &Path, report: &mut Report<'_>) -> usize {
     if !(1..=most).contains(&asked) {
-        let fault = Fault::new(format!("is not between 1 and {most}"));
-        report.value(at, fault.hint("how many of them are kept"));
+        let fault = Fault::new(format!("must be between 1 and {most}"));
+        report.value(at, fault.hint("set the number of backups to keep"));
     }
     usize::try_from(asked).unwrap_or(usize::MAX)
 }
@@ -73,12 +74,12 @@ fn store(
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'-')
     {
-        let fault = Fault::new("is no region");
-        report.value(&at.key("region"), fault.hint("for example eu-central-1"));
+        let fault = Fault::new("is not a valid S3 region");
+        report.value(&at.key("region"), fault.hint("use a region such as eu-central-1"));
     }
     if !bucket(&section.bucket) {
-        let fault = Fault::new("is no bucket's name");
-        let hint = "3 to 63 of a-z, 0-9, - and ., without what is before and behind it";
+        let fault = Fault::new("is not a valid S3 bucket name");
+        let hint = "write only the bucket's name, without URL or path: 3 to 63 characters of a-z, 0-9, - and .";
         report.value(&at.key("bucket"), fault.hint(hint));
     }
     let prefix = section.prefix.trim_matches('/');
@@ -88,8 +89,8 @@ fn store(
         .all(|step| !matches!(step, "" | "." | ".."));
     let path = steps && prefix.bytes().all(plain);
     if !path && !prefix.is_empty() {
-        let fault = Fault::new("is no path in a bucket");
-        let hint = "for example backups/etcd, of a-z, A-Z, 0-9, -, ., _ and /";
+        let fault = Fault::new("is not a valid S3 object prefix");
+        let hint = "use a path such as backups/etcd, with only a-z, A-Z, 0-9, -, ., _ and /";
         report.value(&at.key("prefix"), fault.hint(hint));
     }
     for (index, recipient) in section.recipients.iter().enumerate() {
@@ -102,8 +103,8 @@ fn store(
         .iter()
         .partition(|recipient| recipient.starts_with(POST_QUANTUM));
     if !later.is_empty() && !before.is_empty() {
-        let fault = Fault::new("has keys of two kinds, and age takes one at a time");
-        let hint = "only those that begin with age1pq1, or none of them";
+        let fault = Fault::new("mixes post-quantum and classic keys, which age does not support");
+        let hint = "use only keys that start with age1pq1, or only keys that do not";
         report.value(&at.key("recipients"), fault.hint(hint));
     }
     BackupStore {
@@ -113,7 +114,8 @@ fn store(
             prefix => format!("{prefix}/"),
         },
         keep: match section.keep {
-            // The bucket has a rule of its own, or the key may not delete.
+            // 0 turns off deletion, for a bucket with a lifecycle rule or an access key that may
+            // not delete.
             Some(0) => 0,
             Some(asked) => count(asked, 10_000, &at.key("keep"), report),
             None => keep,
@@ -125,22 +127,22 @@ fn store(
     }
 }
 
-/// The value is not quoted: a careless one holds a password.
+/// Checks the S3 endpoint. Errors never quote the URL, because it may contain a password.
 fn url(text: &str, encrypted: bool) -> Result<(), Fault> {
     let (scheme, host) = text.split_once("://").unwrap_or_default();
     if host.contains('@') {
-        let hint = "put them into backupStore of the ClusterSecrets";
-        return Err(Fault::new("contains credentials").hint(hint));
+        let hint = "put the credentials in backupStore in the ClusterSecrets";
+        return Err(Fault::new("the URL must not contain credentials").hint(hint));
     }
     if !matches!(scheme, "https" | "http") || registry_host(host).is_err() {
-        return Err(Fault::new("is not the URL of a server").hint(URL));
+        return Err(Fault::new("is not a valid S3 endpoint URL").hint(URL));
     }
     if scheme == "https" || encrypted {
         Ok(())
     } else {
         Err(
-            Fault::new("is not https: whoever is on the way could read every Secret")
-                .hint("write https://, or name recipients"),
+            Fault::new("unencrypted backups over HTTP would expose every Kubernetes Secret on the network")
+                .hint("use an https:// URL, or set recipients to encrypt the backups"),
         )
     }
 }
@@ -156,9 +158,9 @@ fn bucket(name: &str) -> bool {
         && !name.contains("..")
 }
 
-/// One of `age`'s: bech32, whose checksum finds a slip of the pen.
+/// Checks an `age` public key, including its bech32 checksum, which detects typos.
 fn public_key(text: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "age-keygen prints it, behind \"public key:\"";
+    const SHAPE: &str = "copy the key that age-keygen prints after \"public key:\"";
     const LETTERS: &[u8] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
     const GENERATOR: [u32; 5] = [
         0x3b6a_57b2,
@@ -168,8 +170,8 @@ fn public_key(text: &str) -> Result<(), Fault> {
         0x2a14_62b3,
     ];
     if text.starts_with("AGE-SECRET-KEY-") {
-        let fault = Fault::new("is a private key");
-        return Err(fault.hint("make another one, and write its public key: this one was shown"));
+        let fault = Fault::new("is an age private key, but a public key is required");
+        return Err(fault.hint("this private key is now exposed; generate a new key pair and use its public key"));
     }
     let (human, data) = text.rsplit_once('1').unwrap_or_default();
     let data = data
@@ -177,7 +179,7 @@ fn public_key(text: &str) -> Result<(), Fault> {
         .map(|byte| LETTERS.iter().position(|l| *l == byte));
     let data: Option<Vec<_>> = data.collect();
     let (true, Some(data)) = (matches!(human, "age" | "age1pq"), data) else {
-        return Err(Fault::new("is no public key of age").hint(SHAPE));
+        return Err(Fault::new("is not a valid age public key").hint(SHAPE));
     };
     let human = human.bytes().map(u32::from);
     let high = human.clone().map(|byte| byte >> 5);
@@ -198,6 +200,6 @@ fn public_key(text: &str) -> Result<(), Fault> {
         });
     match checksum {
         1 => Ok(()),
-        _ => Err(Fault::new("has a slip of the pen in it: its checksum is wrong").hint(SHAPE)),
+        _ => Err(Fault::new("the age public key has a wrong checksum, probably because of a typo").hint(SHAPE)),
     }
 }

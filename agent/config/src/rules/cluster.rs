@@ -1,4 +1,4 @@
-//! What all machines of the cluster share.
+//! Validates the `cluster` section, which all machines share.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::types::{
     NetworkAddon, Proxy, VirtualIp, check_label,
 };
 
-/// The judged section; what could not be made sense of is none or left out.
+/// The validated `cluster` section. Invalid values are `None` or omitted.
 pub(super) struct JudgedCluster {
     pub(super) name: String,
     pub(super) id: String,
@@ -105,7 +105,7 @@ pub(super) fn judge(
         report,
     );
     let component_source = component_source(&section.image, &at.key("image"), report);
-    // A registry has the same from 1.37 on.
+    // From Kubernetes 1.37 on, the registry's etcd is the same version as the embedded one.
     let ours =
         component_source == Some(ComponentSource::Embedded) || etcd_run_as == EtcdRunAs::Unit;
     if ours || version.is_some_and(|version| version.at_least(37)) {
@@ -165,10 +165,10 @@ fn component_source(image: &str, at: &Path, report: &mut Report<'_>) -> Option<C
         .map(|()| ComponentSource::Registry(prefix.to_owned()))
 }
 
-/// kubeadm's default.
+/// The default start timeout for control plane pods, which is the same as kubeadm's.
 const START_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Whether a text is a time that the API server may take to start.
+/// Whether `text` is a valid `timeoutForControlPlane`: a duration from 1 minute to 1 hour.
 pub fn is_start_timeout(text: &str) -> bool {
     accepted_start_timeout(text).is_some()
 }
@@ -182,8 +182,8 @@ fn start_timeout(text: Option<&str>, at: &Path, report: &mut Report<'_>) -> Dura
         return START_TIMEOUT;
     };
     accepted_start_timeout(text).unwrap_or_else(|| {
-        let fault = Fault::new("is not a duration from 1m to 1h");
-        report.value(at, fault.hint("for example 4m0s or 600s"));
+        let fault = Fault::new("must be a duration between 1m and 1h");
+        report.value(at, fault.hint("use a duration such as 4m0s or 600s"));
         START_TIMEOUT
     })
 }
@@ -193,8 +193,8 @@ fn check_id(id: &str) -> Result<(), Fault> {
     if (8..=64).contains(&id.len()) && id.bytes().all(allowed) {
         return Ok(());
     }
-    Err(Fault::new("is not a cluster id")
-        .hint("8 to 64 of 0-9, a-f and -; machinectl gen config makes one"))
+    Err(Fault::new("is not a valid cluster ID")
+        .hint("use 8 to 64 characters of 0-9, a-f and -; machinectl gen config generates an ID"))
 }
 
 fn addon(
@@ -207,15 +207,15 @@ fn addon(
     match section.kind {
         NetworkAddonKind::Manifests => {
             if section.manifests.is_empty() && whole {
-                let fault = Fault::new("names no manifests");
-                report.value(&at.key("type"), fault.hint("add manifests:, or use none"));
+                let fault = Fault::new("the type is manifests, but no manifests are listed");
+                report.value(&at.key("type"), fault.hint("add manifests:, or set type: none"));
             }
             NetworkAddon::Manifests(section.manifests)
         }
         other => {
             if !section.manifests.is_empty() && whole {
-                let fault = Fault::new("would not be applied");
-                report.value(&at.key("manifests"), fault.hint("write type: manifests"));
+                let fault = Fault::new("the manifests are ignored with this network type");
+                report.value(&at.key("manifests"), fault.hint("set type: manifests"));
             }
             match other {
                 NetworkAddonKind::None => NetworkAddon::None,
@@ -225,7 +225,8 @@ fn addon(
     }
 }
 
-/// The built-in network waits for what the controller manager gives each node.
+/// Rejects arguments that stop the controller manager from assigning pod subnets to nodes. The
+/// built-in network waits for those subnets.
 fn subnets_are_given(args: &[Arg], at: &Path, report: &mut Report<'_>) {
     for (index, arg) in args.iter().enumerate() {
         let off = match arg.name.as_str() {
@@ -235,8 +236,8 @@ fn subnets_are_given(args: &[Arg], at: &Path, report: &mut Report<'_>) {
         };
         if off {
             let fault =
-                Fault::new("leaves nodes without pod subnets, which the network bridge needs");
-            let hint = "remove it, or choose another cluster.networkAddon";
+                Fault::new("turns off the allocation of pod subnets to nodes, which the bridge network requires");
+            let hint = "remove the argument, or choose another cluster.networkAddon";
             report.value(&at.index(index).key("value"), fault.hint(hint));
         }
     }

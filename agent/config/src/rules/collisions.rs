@@ -1,4 +1,5 @@
-//! The machine's addresses against the cluster's ranges, and the families of both.
+//! Checks the machine's addresses against the cluster's subnets, for overlaps and for mismatched
+//! address families.
 
 use std::net::IpAddr;
 
@@ -8,8 +9,8 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{Kubelet, Network};
 
-/// No address of the machine, and not the endpoint, may lie inside the ranges of pods or services:
-/// traffic to it would end up in the cluster. And none may be the one that control planes share.
+/// Checks that no machine address or endpoint is inside the pod or service subnets, because its
+/// traffic would be routed into the cluster. Also checks that no machine address is the virtual IP.
 pub(super) fn judge(
     network: &Network,
     kubelet: &Kubelet,
@@ -29,9 +30,9 @@ pub(super) fn judge(
         ranges()
             .find(|(_, range)| range.contains(&ip))
             .map(|(name, range)| {
-                let mut fault = Fault::new(format!("{ip} lies inside {name} {range}"));
+                let mut fault = Fault::new(format!("{ip} is inside {name} {range}"));
                 fault.conflicts_with_pod_subnet = name == "podSubnet";
-                fault.hint(format!("change it, or cluster.networking.{name}"))
+                fault.hint(format!("change the address or cluster.networking.{name}"))
             })
     };
     let moves = |ip: IpAddr| {
@@ -40,12 +41,12 @@ pub(super) fn judge(
             Fault::new(format!(
                 "{ip} is the virtual IP, which moves between machines"
             ))
-            .hint("leave it out: who holds it has it besides its own address")
+            .hint("use the machine's own address; the virtual IP is added automatically to the control plane that holds it")
         })
     };
     let machine = Path::root().key("machine");
     let at = machine.key("network").key("interfaces");
-    // Positions among the valid ones are positions in the document only while nothing is broken.
+    // Invalid entries are dropped, so the indexes match the document only if all entries are valid.
     if report.whole(&at) {
         for (index, interface) in network.interfaces.iter().enumerate() {
             for (position, address) in interface.addresses.iter().enumerate() {
@@ -63,7 +64,7 @@ pub(super) fn judge(
         .collect::<Vec<_>>()
     {
         if let Some(fault) = inside(*ip) {
-            let hint = "name the network's own: the cluster's are for pods, and ask these";
+            let hint = "use an upstream DNS server; the cluster DNS is for pods and forwards to these servers";
             report.later(&at.index(index), fault.hint(hint));
         }
     }
@@ -73,8 +74,8 @@ pub(super) fn judge(
         let fixed = network.fixed_addresses().filter(|_| ip.is_ipv4());
         let strange = fixed.is_some_and(|fixed| !fixed.contains(&ip));
         if strange && report.whole(&machine.key("network")) {
-            let fault = Fault::new(format!("{ip} is no address of this machine"));
-            report.later(&at, fault.hint("one of machine.network.interfaces"));
+            let fault = Fault::new(format!("{ip} is not an address of this machine"));
+            report.later(&at, fault.hint("use an address from machine.network.interfaces"));
         }
         if let Some(fault) = inside(ip).or_else(|| moves(ip)) {
             report.value(&at, fault);
@@ -84,9 +85,9 @@ pub(super) fn judge(
                 .iter()
                 .any(|range| range.addr().is_ipv4() == ip.is_ipv4())
         {
-            let fault = Fault::new(format!("is of another family than podSubnet {first}"))
+            let fault = Fault::new(format!("has a different address family than podSubnet {first}"))
                 .about_pod_subnet();
-            report.value(&at, fault.hint("both IPv4, or both IPv6"));
+            report.value(&at, fault.hint("use IPv4 for both, or IPv6 for both"));
         }
     }
     let at = Path::root().key("cluster");
@@ -115,8 +116,8 @@ pub(super) fn judge(
     }
 }
 
-/// A node has an address of the family that its pods and services begin with. Where DHCP is asked,
-/// nobody knows beforehand.
+/// Checks that the node has an address of the first pod subnet's family. Skipped with DHCP, because
+/// the addresses are not known in advance.
 fn families(
     network: &Network,
     kubelet: &Kubelet,
@@ -138,7 +139,7 @@ fn families(
     }
     if !all.any(|address| address.addr().is_ipv4() == first.addr().is_ipv4()) {
         let fault =
-            Fault::new(format!("no address is of podSubnet's family ({first})")).about_pod_subnet();
-        report.value(&at, fault.hint("add one, or change cluster.networking"));
+            Fault::new(format!("no interface has an address of the same family as podSubnet {first}")).about_pod_subnet();
+        report.value(&at, fault.hint("add an address of that family, or change cluster.networking"));
     }
 }

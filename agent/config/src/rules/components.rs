@@ -1,4 +1,4 @@
-//! The programs of the control plane, each with its arguments, volumes and files.
+//! Validates the arguments, volumes and files of etcd and the control plane components.
 
 use std::collections::BTreeMap;
 
@@ -142,14 +142,14 @@ fn component(
     };
     let inside = |path: &std::path::Path| {
         let mut volumes = component.extra_volumes.iter();
-        // etcd may be a unit, which sees the machine's own.
+        // etcd may run as a systemd unit, which can read the host's files.
         volumes.any(|volume| path.starts_with(&volume.mount_path))
             || program == Program::Etcd && path.starts_with("/var")
             || files
                 .keys()
                 .any(|name| path == std::path::Path::new(PROGRAM_FILES).join(name))
     };
-    let hint = "put its text into files beside it, and name /etc/kubernetes/files/NAME";
+    let hint = "put the file's text in this component's files, and refer to it as /etc/kubernetes/files/NAME";
     args::files(
         &component.extra_args,
         program,

@@ -1,4 +1,4 @@
-//! What may be said of containerd's own configuration.
+//! Validates `machine.containerd.extraConfig` against containerd's configuration format.
 
 use serde_json::{Map, Value};
 
@@ -11,30 +11,30 @@ const RUNTIME: &str = "io.containerd.cri.v1.runtime";
 const SERVER: &str = "io.containerd.server.v1.grpc";
 const IMAGES: &str = "io.containerd.cri.v1.images";
 
-/// What the agent sets itself, and where the same is said instead.
+/// The containerd fields that the agent manages, each with a hint for the user.
 const OWNED: &[(&[&str], &str)] = &[
-    (&["version"], "it is always 4"),
+    (&["version"], "the containerd config version is always 4"),
     (
         &["root"],
         "containerd's data stays on the machine's state partition",
     ),
-    (&["state"], "it is gone with the boot in its place"),
-    (&["imports"], "write what the file says in extraConfig"),
+    (&["state"], "containerd's state directory is fixed, and is cleared at each boot"),
+    (&["imports"], "put the imported file's settings directly in extraConfig"),
     (
         &["disabled_plugins"],
-        "the agent knows which the machine cannot have",
+        "the agent disables the plugins that the machine does not support",
     ),
     (
         &["required_plugins"],
-        "the agent knows which the machine cannot do without",
+        "the agent sets the plugins that the machine requires",
     ),
     (
         &["plugins", SERVER, "address"],
-        "kubelet asks for it in its place",
+        "kubelet connects to containerd at a fixed socket path",
     ),
     (
         &["plugins", IMAGES, "snapshotter"],
-        "the image's own containers are for overlayfs",
+        "the embedded container images require the overlayfs snapshotter",
     ),
     (
         &["plugins", IMAGES, "pinned_images", "sandbox"],
@@ -54,7 +54,7 @@ const OWNED: &[(&[&str], &str)] = &[
             "runc",
             "runtime_type",
         ],
-        "name a runtime of your own",
+        "define an additional runtime instead of changing runc",
     ),
     (
         &[
@@ -66,11 +66,11 @@ const OWNED: &[(&[&str], &str)] = &[
             "options",
             "SystemdCgroup",
         ],
-        "kubelet is set up for systemd",
+        "kubelet is configured for the systemd cgroup driver",
     ),
 ];
 
-/// Where others have it: containerd 1's names, by the part that is meant.
+/// The name of the CRI plugin in containerd 1.x, whose settings have moved to other plugins.
 const EARLIER: &str = "io.containerd.grpc.v1.cri";
 
 pub(super) fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut Report<'_>) {
@@ -81,7 +81,7 @@ pub(super) fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut 
             let path = fields
                 .iter()
                 .fold(at.clone(), |path, field| path.key(field));
-            report.key(&path, Fault::new("is set by the agent").hint(*instead));
+            report.key(&path, Fault::new("is managed by the agent and cannot be set").hint(*instead));
         }
     }
     let plugins = config.get("plugins").and_then(Value::as_object);
@@ -93,8 +93,8 @@ pub(super) fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut 
         };
         if let Some((part, now)) = cri.keys().find_map(|part| Some((part, now(part)?))) {
             let path = at.key("plugins").key(EARLIER).key(part);
-            let fault = Fault::new("is where containerd 1 has it, and would say nothing");
-            report.wrong(&path, fault.hint(format!("write it below {now}")));
+            let fault = Fault::new("is a containerd 1.x setting, which has no effect under this plugin");
+            report.wrong(&path, fault.hint(format!("move the setting under the plugin {now}")));
         }
     }
     let runtime = plugins.and_then(|plugins| plugins.get(RUNTIME)?.get("containerd"));
@@ -107,17 +107,19 @@ pub(super) fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut 
             let path = path.iter().fold(at.clone(), |path, field| path.key(field));
             report.value(
                 &path,
-                Fault::new("names no runtime").hint("runc, or one of runtimes beside it"),
+                Fault::new("is not the name of a configured runtime").hint("use runc, or a runtime that is defined in runtimes"),
             );
         }
     }
     judge(config, at, &mut Vec::new(), report);
 }
 
-/// All that containerd knows, by the way there; `*` is any name. A test compares it with containerd itself.
+/// The path and type of every containerd config field. `*` matches any name. A test compares this
+/// list with containerd.
 const KNOWN: &str = include_str!("known/containerd.txt");
 
-/// Each field has to be one of containerd's: it reads over others with no more than a warning.
+/// Rejects unknown fields and wrong types. containerd itself only logs a warning for an unknown
+/// field.
 fn judge(config: &Map<String, Value>, at: &Path, way: &mut Vec<String>, report: &mut Report<'_>) {
     for (field, value) in config {
         let at = at.key(field);
@@ -128,22 +130,22 @@ fn judge(config: &Map<String, Value>, at: &Path, way: &mut Vec<String>, report: 
         match (known(way), value) {
             (_, Value::Null) => report.value(
                 &at,
-                Fault::new("is empty").hint("write its value, or leave the field out"),
+                Fault::new("has no value").hint("set a value, or remove the field"),
             ),
             (Some("any"), _) => {}
             (Some(""), Value::Object(inner)) => judge(inner, &at, way, report),
-            (Some(""), _) => report.value(&at, Fault::new("holds fields of its own")),
+            (Some(""), _) => report.value(&at, Fault::new("must be a mapping of fields")),
             (Some(kind), value) if fits(kind, value) => {}
-            (Some(kind), _) => report.value(&at, Fault::new(format!("is no {kind}"))),
+            (Some(kind), _) => report.value(&at, Fault::new(format!("must be of type {kind}"))),
             (None, _) => {
-                let fault = Fault::new("is nothing that containerd knows");
+                let fault = Fault::new("is not a containerd setting");
                 let beside = beside(&way[..way.len() - 1]);
                 let meant = nearest(field, beside.into_iter());
                 report.key(
                     &at,
                     match meant {
                         Some(meant) => fault.hint(format!("did you mean {meant}?")),
-                        None => fault.hint("containerd config default lists all"),
+                        None => fault.hint("list all settings with: containerd config default"),
                     },
                 );
             }
@@ -152,7 +154,7 @@ fn judge(config: &Map<String, Value>, at: &Path, way: &mut Vec<String>, report: 
     }
 }
 
-/// What is there, `""` for more fields.
+/// Returns the type of the field at a path: `""` for a section, or `None` for an unknown field.
 fn known(way: &[String]) -> Option<&'static str> {
     KNOWN.lines().find_map(|line| {
         let (fields, kind) = line.split_once(' ')?;

@@ -1,4 +1,4 @@
-//! Durations as Go writes them.
+//! Parses durations in Go's syntax, such as `1h30m`.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ const UNITS: [(&str, f64); 7] = [
     ("h", 3600.0),
 ];
 
-/// Go's `time.ParseDuration`, without a sign: numbers with units, or a bare 0.
+/// Parses a duration like Go's `time.ParseDuration`, but without a sign: numbers with units, or a
+/// bare `0`.
 pub fn parse(text: &str) -> Option<Duration> {
     let mut rest = text;
     let mut seconds = 0.0;
@@ -30,7 +31,8 @@ pub fn parse(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds).ok()
 }
 
-/// The same, or so many whole days: for what no program of others' reads.
+/// Like [`parse`], but also accepts whole days such as `7d`. Only for values that are never passed
+/// to a Go program.
 pub(super) fn or_days(text: &str) -> Option<Duration> {
     let days = text.strip_suffix('d').and_then(|days| days.parse().ok());
     days.map_or_else(|| parse(text), |days: u32| Some(DAY * days))

@@ -1,4 +1,5 @@
-//! What a machine trusts and by whom it goes outside.
+//! Validates the trusted CAs, the release signing keys, the registry TLS settings and the HTTP
+//! proxy.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{OutgoingProxy, Registry};
 
-const PEM: &str = "write it after \"|\", from -----BEGIN CERTIFICATE----- to its END";
+const PEM: &str = "write the certificate as a YAML block after \"|\", including its BEGIN and END CERTIFICATE lines";
 
 pub(super) fn authorities(texts: Vec<String>, at: &Path, report: &mut Report<'_>) -> Vec<String> {
     for (index, text) in texts.iter().enumerate() {
@@ -20,24 +21,25 @@ pub(super) fn authorities(texts: Vec<String>, at: &Path, report: &mut Report<'_>
     texts
 }
 
-/// What a release may be signed by.
+/// Checks that `text` is an Ed25519 public key in PEM, for verifying OS releases.
 pub(super) fn release_key(text: &str) -> Result<(), Fault> {
     if text.contains("PRIVATE KEY") {
         return Err(
-            Fault::new("contains a private key").hint("openssl pkey -pubout gives the public one")
+            Fault::new("must not contain a private key").hint("extract the public key with: openssl pkey -pubout")
         );
     }
     let read = machine_pki::PublicKeys::read(text.as_bytes());
     read.map(drop).map_err(|_| {
-        Fault::new("is not the PEM of an Ed25519 key")
-            .hint("openssl pkey -pubout writes it, from -----BEGIN PUBLIC KEY----- on")
+        Fault::new("is not an Ed25519 public key in PEM")
+            .hint("use the output of openssl pkey -pubout, starting at -----BEGIN PUBLIC KEY-----")
     })
 }
 
-/// One certificate or several. Who signed them is not asked: companies have many ways.
+/// Checks that `text` has one or more PEM certificates. Their issuers are not checked, because
+/// company PKIs vary widely.
 pub(super) fn authority(text: &str) -> Result<(), Fault> {
     if text.contains("PRIVATE KEY") {
-        return Err(Fault::new("contains a private key").hint("only the certificate is wanted"));
+        return Err(Fault::new("must not contain a private key").hint("include only the certificate"));
     }
     let begins = text.match_indices("-----BEGIN CERTIFICATE-----");
     let mut parts = begins
@@ -97,23 +99,23 @@ pub(super) fn proxy(
     if https.is_empty() && http.is_empty() {
         report.value(
             at,
-            Fault::new("names no proxy").hint("https: http://proxy.example:3128"),
+            Fault::new("has no proxy URL").hint("set a URL, for example https: http://proxy.example:3128"),
         );
         return None;
     }
     for (index, exception) in exceptions.iter().enumerate() {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:/[]*_".contains(&byte);
         if exception.is_empty() || !exception.bytes().all(allowed) {
-            let fault = Fault::new("is no host, domain, address or subnet");
+            let fault = Fault::new("is not a valid host, domain, address or subnet");
             report.value(
                 &at.key("exceptions").index(index),
-                fault.hint("for example .corp.example or 192.0.2.0/24, one an entry"),
+                fault.hint("write one value per entry, such as .corp.example or 192.0.2.0/24"),
             );
         } else if !is_heeded(exception) {
-            let fault = Fault::new("fits nothing: programs know * alone, or before a domain");
+            let fault = Fault::new("would never match: a subnet must be valid CIDR, and * is allowed only alone or before a domain");
             report.later(
                 &at.key("exceptions").index(index),
-                fault.hint("write a subnet, for example 192.168.0.0/16"),
+                fault.hint("for a range of addresses, use a subnet such as 192.168.0.0/16"),
             );
         }
     }
@@ -131,7 +133,7 @@ pub(super) fn proxy(
     })
 }
 
-/// Whether programs written in Go make something of an exception.
+/// Whether Go programs understand this `NO_PROXY` entry.
 fn is_heeded(exception: &str) -> bool {
     let name = exception.strip_prefix("*.").unwrap_or(exception);
     if exception.contains('/') {
@@ -141,7 +143,7 @@ fn is_heeded(exception: &str) -> bool {
     }
 }
 
-/// The value is not quoted: a careless one holds a password.
+/// Checks a proxy URL. Errors never quote the URL, because it may contain a password.
 fn proxy_url(url: &str) -> Result<(), Fault> {
     if url.is_empty() {
         return Ok(());
@@ -150,13 +152,13 @@ fn proxy_url(url: &str) -> Result<(), Fault> {
         .iter()
         .find_map(|scheme| url.strip_prefix(scheme));
     let Some(rest) = rest.map(|rest| rest.trim_end_matches('/')) else {
-        return Err(Fault::new("is not a proxy's URL").hint("write http://HOST:PORT"));
+        return Err(Fault::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT"));
     };
     if rest.contains('@') {
         return Err(
-            Fault::new("contains credentials").hint("put them into proxy of the ClusterSecrets")
+            Fault::new("the URL must not contain credentials").hint("put the credentials in proxy in the ClusterSecrets")
         );
     }
     registry_host(rest)
-        .map_err(|_| Fault::new("is not a proxy's URL").hint("write http://HOST:PORT"))
+        .map_err(|_| Fault::new("is not a valid proxy URL").hint("write the URL as http://HOST:PORT"))
 }

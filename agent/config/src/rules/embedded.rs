@@ -1,4 +1,5 @@
-//! Settings under which no program from the machine's own image would start: its container image is in no registry.
+//! Rejects settings that would stop the embedded components from starting. Their container image is
+//! not in any registry, so it cannot be pulled or verified.
 
 use serde_json::Value;
 
@@ -16,7 +17,7 @@ pub(super) fn judge(kubelet: &Kubelet, cluster: &JudgedCluster, report: &mut Rep
     if cluster.component_source != Some(ComponentSource::Embedded) {
         return;
     }
-    let hint = "leave it out, or take the programs from a registry (cluster.image)";
+    let hint = "remove the setting, or set cluster.image to pull the components from a registry";
     let at = Path::root()
         .key("cluster")
         .key("apiServer")
@@ -24,7 +25,7 @@ pub(super) fn judge(kubelet: &Kubelet, cluster: &JudgedCluster, report: &mut Rep
     for (index, arg) in cluster.api_server.extra_args.iter().enumerate() {
         let mut plugins = arg.value.split(',').map(str::trim);
         if arg.name == PLUGINS && plugins.any(|plugin| plugin == "AlwaysPullImages") {
-            let fault = Fault::new("AlwaysPullImages keeps kube-proxy and CoreDNS from starting");
+            let fault = Fault::new("AlwaysPullImages prevents the embedded kube-proxy and CoreDNS from starting");
             report.later(&at.index(index).key("value"), fault.hint(hint));
         }
     }
@@ -35,25 +36,25 @@ pub(super) fn judge(kubelet: &Kubelet, cluster: &JudgedCluster, report: &mut Rep
     let config = &kubelet.extra_config;
     let fault = match config.get(POLICY).and_then(Value::as_str) {
         Some("AlwaysVerify") => {
-            Fault::new("keeps every pod of the control plane from starting").hint(hint)
+            Fault::new("prevents all embedded control plane pods from starting").hint(hint)
         }
         Some("NeverVerifyAllowlistedImages") if !allows(config.get(ALLOWED)) => {
             let hint = format!("add {} to {ALLOWED}", name());
-            Fault::new("keeps every pod of the control plane from starting").hint(hint)
+            Fault::new("prevents all embedded control plane pods from starting").hint(hint)
         }
         _ => return,
     };
     report.later(&at.key(POLICY), fault);
 }
 
-/// Without its tag, which such a list has none of.
+/// Returns the embedded image's name without its tag, because allowlist entries have no tags.
 fn name() -> &'static str {
     EMBEDDED_IMAGE
         .split_once(':')
         .map_or(EMBEDDED_IMAGE, |(name, _)| name)
 }
 
-/// The image's name, or all below a folder of it.
+/// Whether the allowlist includes the embedded image, by name or by a `prefix/*` pattern.
 fn allows(list: Option<&Value>) -> bool {
     let list = list.and_then(Value::as_array).into_iter().flatten();
     let mut list = list.filter_map(Value::as_str);

@@ -1,5 +1,5 @@
-//! Whose etcd it is: the control planes' own, that of machines of its own, or somebody else's; and as
-//! what it runs.
+//! Validates the etcd settings: where etcd runs (on control planes, on dedicated machines or
+//! externally), how it runs, and its arguments.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,13 +11,13 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{Arg, Endpoint, EtcdRunAs, Role};
 
-const ADDRESS: &str = "write the address of a machine of role etcd, for example 10.0.2.21";
+const ADDRESS: &str = "use the IP address of a dedicated etcd machine, such as 10.0.2.21";
 
-const CONTROL_PLANE: &str = "write the address of a control plane machine, for example 10.0.2.11";
+const CONTROL_PLANE: &str = "use the IP address of a control plane machine, such as 10.0.2.11";
 
-const SHAPE: &str = "write https://host:port, for example https://10.0.2.21:2379";
+const SHAPE: &str = "write the URL as https://host:port, for example https://10.0.2.21:2379";
 
-/// The endpoints of an external etcd; none where there is none.
+/// Validates `cluster.etcd.external` and returns its endpoints, or `None` if it is not set.
 pub(super) fn external(
     section: &EtcdSection,
     at: &Path,
@@ -35,19 +35,19 @@ pub(super) fn external(
     ];
     for (field, unused) in meant_for_members {
         if !unused {
-            let fault = Fault::new("has no effect: with external no machine has a member of etcd");
-            report.key(&at.key(field), fault.hint("remove it, or external"));
+            let fault = Fault::new("has no effect with an external etcd, because no machine runs etcd");
+            report.key(&at.key(field), fault.hint("remove this field or cluster.etcd.external"));
         }
     }
     let at = at.key("external").key("endpoints");
     if external.endpoints.is_empty() {
-        report.value(&at, Fault::new("names nobody").hint(SHAPE));
+        report.value(&at, Fault::new("must list at least one etcd endpoint").hint(SHAPE));
     }
     let mut endpoints = Vec::new();
     for (index, text) in external.endpoints.iter().enumerate() {
         match endpoint(text) {
             Ok(endpoint) if endpoints.contains(&endpoint) => {
-                let fault = Fault::new("is given twice").hint("remove one of them");
+                let fault = Fault::new("the endpoint is listed twice").hint("remove the duplicate");
                 report.value(&at.index(index), fault);
             }
             Ok(endpoint) => endpoints.push(endpoint),
@@ -57,7 +57,7 @@ pub(super) fn external(
     Some(endpoints)
 }
 
-/// Where the machines of role `etcd` are; none where there are none.
+/// Validates and returns the addresses of the dedicated etcd machines, or `None` if there are none.
 pub(super) fn members(
     section: &EtcdSection,
     at: &Path,
@@ -70,7 +70,7 @@ pub(super) fn members(
     Some(addresses(&section.members, &at, ADDRESS, report))
 }
 
-/// Where control planes may be.
+/// Validates and returns the addresses in `cluster.controlPlanes`.
 pub(super) fn control_planes(
     section: &ClusterSection,
     at: &Path,
@@ -80,7 +80,8 @@ pub(super) fn control_planes(
     addresses(&section.control_planes, &at, CONTROL_PLANE, report)
 }
 
-/// Addresses of machines.
+/// Parses a list of machine addresses. Duplicates and unspecified, multicast and loopback addresses
+/// are rejected.
 fn addresses(
     texts: &[String],
     at: &Path,
@@ -91,23 +92,24 @@ fn addresses(
     for (index, text) in texts.iter().enumerate() {
         let fault = match text.parse::<IpAddr>() {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() => {
-                Fault::new("is an address at which no other machine is reached").hint(hint)
+                Fault::new("must not be an unspecified, multicast or loopback address").hint(hint)
             }
             Ok(ip) if addresses.contains(&ip) => {
-                Fault::new("is given twice").hint("remove one of them")
+                Fault::new("the address is listed twice").hint("remove the duplicate")
             }
             Ok(ip) => {
                 addresses.push(ip);
                 continue;
             }
-            Err(_) => Fault::new("is not an address").hint(hint),
+            Err(_) => Fault::new("is not an IP address").hint(hint),
         };
         report.wrong(&at.index(index), fault);
     }
     addresses
 }
 
-/// What a machine of role `etcd` needs, and what would do nothing there.
+/// For a machine of role `etcd`, checks that the required settings are present and that no
+/// Kubernetes settings are used.
 pub(super) fn of_role(machine: &MachineSection, cluster: &ClusterSection, report: &mut Report<'_>) {
     let root = Path::root();
     if machine.role != Role::Etcd || !report.sound(&root.key("machine").key("role")) {
@@ -115,16 +117,16 @@ pub(super) fn of_role(machine: &MachineSection, cluster: &ClusterSection, report
     }
     let at = root.key("cluster").key("etcd");
     if cluster.etcd.external.is_some() {
-        let fault = Fault::new("cannot be: this machine has a member of the cluster's own etcd");
+        let fault = Fault::new("a machine of role etcd cannot be part of a cluster with an external etcd");
         report.key(
             &at.key("external"),
-            fault.hint("remove it, or give the machine another role"),
+            fault.hint("remove cluster.etcd.external, or give the machine another role"),
         );
     } else if cluster.etcd.members.is_empty() {
-        let fault = Fault::new("is missing: machines of role etcd find each other by it");
+        let fault = Fault::new("is required, because dedicated etcd machines use this list to find each other");
         report.value(
             &at.key("members"),
-            fault.hint("the addresses of all of them"),
+            fault.hint("list the addresses of all dedicated etcd machines"),
         );
     }
     let kubelet = &machine.kubelet;
@@ -156,13 +158,14 @@ pub(super) fn of_role(machine: &MachineSection, cluster: &ClusterSection, report
         .collect();
     used.extend(machine.swap.as_ref().map(|_| machine_at.key("swap")));
     for at in used {
-        let fault = Fault::new("has no effect: a machine of role etcd runs nothing of Kubernetes");
-        report.key(&at, fault.hint("remove it"));
+        let fault = Fault::new("has no effect, because a machine of role etcd does not run Kubernetes");
+        report.key(&at, fault.hint("remove the field"));
     }
 }
 
-/// etcd does not start where an election would begin before five heartbeats could be missed, nor where one takes more
-/// than 50 s. Both in milliseconds, 100 and 1000 where nothing is said.
+/// Checks etcd's timing flags. etcd does not start if the election timeout is less than five
+/// heartbeat intervals or more than 50 s. The values are in milliseconds, and default to 100
+/// (heartbeat) and 1000 (election).
 pub(super) fn timers(args: &[Arg], at: &Path, report: &mut Report<'_>) {
     let told = |name: &str, otherwise: u64| {
         let mut args = args.iter().enumerate().rev();
@@ -178,15 +181,16 @@ pub(super) fn timers(args: &[Arg], at: &Path, report: &mut Report<'_>) {
     };
     let wrong = election < heartbeat.saturating_mul(5) || election > 50_000;
     if let Some(index) = beats.or(elects).filter(|_| wrong) {
-        let fault = Fault::new("does not fit: etcd would not start");
-        let hint = "election-timeout is at least 5 times heartbeat-interval, and at most 50000";
+        let fault = Fault::new("etcd would not start with this heartbeat interval and election timeout");
+        let hint = "election-timeout must be at least 5 times heartbeat-interval, and at most 50000";
         report.value(&at.index(index).key("value"), fault.hint(hint));
     }
 }
 
-/// Where Prometheus may ask it without a certificate, beside loopback.
+/// Validates `listen-metrics-urls`, the addresses other than loopback at which Prometheus can
+/// scrape etcd without a certificate.
 pub(super) fn metrics(args: &[Arg], at: &Path, report: &mut Report<'_>) {
-    const SHAPE: &str = "write http://ADDRESS:PORT, for example http://0.0.0.0:2381";
+    const SHAPE: &str = "write the URL as http://ADDRESS:PORT, for example http://0.0.0.0:2381";
     for (index, arg) in args.iter().enumerate() {
         if arg.name != "listen-metrics-urls" {
             continue;
@@ -195,14 +199,14 @@ pub(super) fn metrics(args: &[Arg], at: &Path, report: &mut Report<'_>) {
             let socket = |url: &str| url.trim_end_matches('/').parse::<SocketAddr>().ok();
             let fault = match url.strip_prefix("http://").map(socket) {
                 Some(Some(at)) if matches!(at.port(), 0 | 2379 | 2380) => {
-                    Fault::new(format!("port {} is not free for metrics", at.port())).hint(SHAPE)
+                    Fault::new(format!("port {} cannot be used for etcd metrics", at.port())).hint(SHAPE)
                 }
                 Some(Some(_)) => continue,
                 None if url.starts_with("https://") => {
-                    let hint = "with certificates etcd serves its metrics at https://ADDRESS:2379/metrics anyway";
-                    Fault::new("is https").hint(hint)
+                    let hint = "for metrics with client certificates, use https://ADDRESS:2379/metrics, which etcd always serves";
+                    Fault::new("the metrics URL must use http, not https").hint(hint)
                 }
-                _ => Fault::new("is not an address at which etcd can listen").hint(SHAPE),
+                _ => Fault::new("is not a valid listen URL for etcd metrics").hint(SHAPE),
             };
             report.value(&at.index(index).key("value"), fault);
             break;
@@ -210,7 +214,7 @@ pub(super) fn metrics(args: &[Arg], at: &Path, report: &mut Report<'_>) {
     }
 }
 
-/// What the image's own etcd does not start with.
+/// Rejects arguments with which the etcd in the OS image would not start.
 pub(super) fn known(args: &[Arg], at: &Path, report: &mut Report<'_>) {
     for (index, arg) in args.iter().enumerate() {
         if !report.sound(&at.index(index).key("name")) {
@@ -224,16 +228,17 @@ pub(super) fn known(args: &[Arg], at: &Path, report: &mut Report<'_>) {
     }
 }
 
-/// As what members run. A unit gets what a pod gets, and its arguments on one line.
+/// Returns whether etcd runs as a static pod or as a systemd unit. For a unit, rejects extra
+/// volumes and arguments that would need quoting.
 pub(super) fn run_as(section: &EtcdSection, at: &Path, report: &mut Report<'_>) -> EtcdRunAs {
     if section.external.is_some() {
         return EtcdRunAs::Pod;
     }
-    // Where there is no kubelet there are no pods.
+    // Dedicated etcd machines have no kubelet, so they cannot run pods.
     let alone = !section.members.is_empty();
     if alone && section.run_as == Some(EtcdRunAs::Pod) {
-        let fault = Fault::new("cannot be pod: machines of role etcd have no kubelet");
-        report.value(&at.key("runAs"), fault.hint("remove it"));
+        let fault = Fault::new("cannot be pod, because dedicated etcd machines have no kubelet");
+        report.value(&at.key("runAs"), fault.hint("remove runAs"));
     }
     let run_as = if alone {
         EtcdRunAs::Unit
@@ -244,23 +249,23 @@ pub(super) fn run_as(section: &EtcdSection, at: &Path, report: &mut Report<'_>) 
         return run_as;
     }
     if !section.extra_volumes.is_empty() {
-        let fault = Fault::new("has no effect: a unit has no volumes");
+        let fault = Fault::new("volumes have no effect if etcd runs as a systemd unit");
         let hint = if alone {
-            "remove it"
+            "remove extraVolumes"
         } else {
-            "remove it, or runAs: unit"
+            "remove either extraVolumes or runAs: unit"
         };
         report.key(&at.key("extraVolumes"), fault.hint(hint));
     }
     for (index, arg) in section.extra_args.iter().enumerate() {
-        // Others are refused for every program.
+        // Control characters are already rejected for every component.
         if args::splits(&arg.value) && !arg.value.chars().any(char::is_control) {
-            let fault = Fault::new("contains blanks, quotes, backslashes or $");
+            let fault = Fault::new("must not contain whitespace, quotes, backslashes or $");
             let at = at.key("extraArgs").index(index).key("value");
             let hint = if alone {
-                "write it without"
+                "remove these characters from the value"
             } else {
-                "write it without, or remove runAs: unit"
+                "remove these characters from the value, or remove runAs: unit"
             };
             report.value(&at, fault.hint(hint));
         }
@@ -270,18 +275,18 @@ pub(super) fn run_as(section: &EtcdSection, at: &Path, report: &mut Report<'_>) 
 
 fn endpoint(text: &str) -> Result<Endpoint, Fault> {
     let Some(rest) = text.strip_prefix("https://") else {
-        // Whoever can reach etcd without being asked who it is holds every Secret.
-        return Err(Fault::new("is not https").hint(SHAPE));
+        // Anyone who can reach etcd without authentication can read every Secret.
+        return Err(Fault::new("the etcd endpoint must use https").hint(SHAPE));
     };
     let rest = rest.strip_suffix('/').unwrap_or(rest);
-    // An API server takes no port for granted here, and the one that `Endpoint` does is not etcd's.
+    // The API server assumes no port for etcd, and the default port of `Endpoint` is not etcd's.
     let port = rest.rsplit_once(':').is_some_and(|(host, port)| {
         host.starts_with('[') == host.contains(':')
             && !port.is_empty()
             && port.bytes().all(|byte| byte.is_ascii_digit())
     });
     if !port {
-        return Err(Fault::new("names no port").hint(SHAPE));
+        return Err(Fault::new("the etcd endpoint must include a port").hint(SHAPE));
     }
     let endpoint: Result<Endpoint, Fault> = rest.parse();
     endpoint.map_err(|fault| Fault::new(fault.message).hint(SHAPE))

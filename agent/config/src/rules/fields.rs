@@ -1,5 +1,5 @@
-//! What the fields of a component's configuration hold. The component ends on a wrong type; a field that is in no
-//! table is left to it.
+//! Type checks for the fields of a component's configuration. A wrong type makes the component
+//! exit. Fields that are not in the table are not type-checked.
 
 use serde_json::Value;
 
@@ -7,31 +7,30 @@ use super::duration;
 use crate::problem::Fault;
 use crate::suggest;
 
-/// Fields by kind.
+/// A component's configuration fields, grouped by type.
 pub(super) type Fields = &'static [(Kind, &'static [&'static str])];
 
-/// A field's kind.
+/// The type of a field in a component's configuration.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Bool,
     Int,
     Float,
     Text,
-    /// As Go writes them.
+    /// A duration in Go's syntax, such as `1h30m`.
     Duration,
     List,
     Map,
-    /// Names and `true` or `false`.
+    /// A map from names to booleans.
     Switches,
-    /// Names and texts.
+    /// A map from names to strings.
     Texts,
 }
 
 use Kind::{Bool, Duration, Float, Int, List, Map, Switches, Text, Texts};
 
-/// What is wrong with a field's name or value; for a map, of one of its entries.
-///
-/// `program`: whose field it is, for a person.
+/// Checks a field's capitalization and the type of its value. An error in a map entry includes the
+/// entry's key. `program` is the component's name for messages.
 pub(super) fn judge(
     known: Fields,
     program: &str,
@@ -58,7 +57,8 @@ pub(super) fn judge(
     }
 }
 
-/// What is wrong with a field that no release of a component knows: it is read over.
+/// Returns an error if no version of the component has this field. The component would silently
+/// ignore it.
 pub(super) fn unknown(
     known: Fields,
     owned: &[(&[&str], &str)],
@@ -71,32 +71,32 @@ pub(super) fn unknown(
     if all.contains(&field) {
         return None;
     }
-    let fault = Fault::new(format!("is no field of {program}'s, which reads over it"));
+    let fault = Fault::new(format!("is not a {program} setting and would be ignored"));
     Some(match suggest::nearest(field, all.into_iter()) {
         Some(near) => fault.hint(format!("did you mean {near}?")),
-        None => fault.hint("remove it"),
+        None => fault.hint("remove the field"),
     })
 }
 
 fn one(kind: Kind, value: &Value) -> Result<(), Fault> {
     let (right, what, hint) = match kind {
-        Bool => (value.is_boolean(), "true or false", "without quotes"),
+        Bool => (value.is_boolean(), "true or false", "write the value without quotes"),
         Int => (
             value.is_i64() || value.is_u64(),
-            "a whole number",
-            "without quotes",
+            "an integer",
+            "write the value without quotes",
         ),
-        Float => (value.is_number(), "a number", "without quotes"),
-        Text => (value.is_string(), "text", "in quotes"),
+        Float => (value.is_number(), "a number", "write the value without quotes"),
+        Text => (value.is_string(), "text", "put the value in quotes"),
         Duration => (
             value
                 .as_str()
                 .is_some_and(|text| duration::parse(text).is_some()),
             "a duration",
-            "for example 10s, 5m or 1h30m",
+            "use a duration such as 10s, 5m or 1h30m",
         ),
-        List => (value.is_array(), "a list", "one value a line, after \"- \""),
-        Map | Switches | Texts => (value.is_object(), "a map", "names and values, indented"),
+        List => (value.is_array(), "a list", "write one value per line, each after \"- \""),
+        Map | Switches | Texts => (value.is_object(), "a map", "write indented name: value lines"),
     };
     if right || value.is_null() {
         Ok(())
@@ -105,7 +105,8 @@ fn one(kind: Kind, value: &Value) -> Result<(), Fault> {
     }
 }
 
-/// Fields are told apart by their capitals.
+/// Rejects a field that differs from a known field only in case, because field names are
+/// case-sensitive.
 fn spelled(known: Fields, program: &str, field: &str) -> Result<(), Fault> {
     let all = known.iter().flat_map(|(_, fields)| fields.iter());
     match all
@@ -113,7 +114,7 @@ fn spelled(known: Fields, program: &str, field: &str) -> Result<(), Fault> {
         .find(|known| known.eq_ignore_ascii_case(field))
     {
         Some(known) => {
-            Err(Fault::new(format!("is not a field of {program}'s")).hint(format!("write {known}")))
+            Err(Fault::new(format!("is not a {program} setting: field names are case-sensitive")).hint(format!("did you mean {known}?")))
         }
         None => Ok(()),
     }

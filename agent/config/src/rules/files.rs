@@ -1,9 +1,9 @@
-//! Files that arguments name: which of them are read, and which a machine has.
+//! Determines which arguments refer to input files, and which files exist on a machine.
 
 use std::path::Path;
 
-/// Arguments whose value is written to, and how names of those end whose value only looks like a path. What any other
-/// argument names is read.
+/// Flags whose value is a path that the component writes to. A path in any other flag is assumed to
+/// be read.
 const WRITTEN: [&str; 11] = [
     "audit-log-path",
     "cert-dir",
@@ -17,6 +17,7 @@ const WRITTEN: [&str; 11] = [
     "volume-plugin-dir",
     "wal-dir",
 ];
+/// The suffixes of flags whose value looks like a file path but is not one.
 const NO_PATH: [&str; 6] = [
     "-origins",
     "-paths",
@@ -26,7 +27,8 @@ const NO_PATH: [&str; 6] = [
     "cgroup-root",
 ];
 
-/// What machines have, beside what is below `/usr` and made below `/etc/kubernetes`.
+/// Paths that exist on every machine, in addition to `/usr` and the generated files in
+/// `/etc/kubernetes`.
 const THERE: [&str; 6] = [
     "/etc/cni/net.d",
     "/etc/ssl/certs",
@@ -36,7 +38,7 @@ const THERE: [&str; 6] = [
     "/run/systemd/resolve/resolv.conf",
 ];
 
-/// What a machine makes below `/etc/kubernetes`, as kubeadm names it.
+/// The files that the agent generates in `/etc/kubernetes`, with the same names as kubeadm.
 const MADE: [&str; 27] = [
     "controller-manager.conf",
     "kubelet.conf",
@@ -67,8 +69,8 @@ const MADE: [&str; 27] = [
     "super-admin.conf",
 ];
 
-/// Whether an argument names a file to read that is not `there`. What a program writes it may write anywhere, but
-/// below `/usr`.
+/// Whether an argument refers to an input file that `exists` rejects, or to an output path in the
+/// read-only `/usr`.
 pub fn reads_missing(name: &str, value: &str, there: impl Fn(&Path) -> bool) -> bool {
     if WRITTEN.contains(&name) {
         return Path::new(value).starts_with("/usr");
@@ -76,12 +78,12 @@ pub fn reads_missing(name: &str, value: &str, there: impl Fn(&Path) -> bool) -> 
     if NO_PATH.iter().any(|end| name.ends_with(end)) || value.contains("://") {
         return false;
     }
-    // "certificate,key", and perhaps ":names" behind them.
+    // A value may have the form "certificate,key", optionally followed by ":names".
     let mut paths = value.split([',', ':']).filter(|text| text.starts_with('/'));
     paths.any(|path| !there(Path::new(path)))
 }
 
-/// Whether machines of ours have it.
+/// Whether the OS image provides this path, or the agent generates it.
 pub fn is_there(path: &Path) -> bool {
     let kubernetes = path.strip_prefix("/etc/kubernetes").ok();
     let made = kubernetes.and_then(Path::to_str);

@@ -1,4 +1,5 @@
-//! What the machine admits beyond what its role needs.
+//! Validates the firewall's ingress rules, which open ports in addition to those that the machine's
+//! role needs.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +12,8 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{Firewall, Ingress, check_label};
 
-/// Entries, and ports and subnets of one: each is compared with each.
+/// The maximum number of rules, and of ports and subnets per rule. The overlap checks compare all
+/// pairs.
 const MOST: usize = 64;
 
 pub(super) fn judge(section: FirewallSection, at: &Path, report: &mut Report<'_>) -> Firewall {
@@ -21,10 +23,10 @@ pub(super) fn judge(section: FirewallSection, at: &Path, report: &mut Report<'_>
         let at = at.key("ingress").index(index);
         let entry = entry(section, &at, report);
         if ingress.iter().any(|earlier| earlier.name == entry.name) {
-            let fault = Fault::new("is the name of an entry above");
-            report.value(&at.key("name"), fault.hint("give each its own"));
+            let fault = Fault::new("an earlier ingress rule has the same name");
+            report.value(&at.key("name"), fault.hint("give each rule a unique name"));
         }
-        // What is broken here is reported already.
+        // Skip the overlap check for a rule whose errors are already reported.
         let twice = || ingress.iter().find_map(|earlier| both(earlier, &entry));
         if let Some(fault) = report.whole(&at).then(twice).flatten() {
             report.value(&at, fault);
@@ -43,8 +45,8 @@ fn entry(section: IngressSection, at: &Path, report: &mut Report<'_>) -> Ingress
     }
     let ports_at = at.key("ports");
     if section.ports.is_empty() {
-        let fault = Fault::new("names no port");
-        report.value(&ports_at, fault.hint("for example 9100 or 5000-5010"));
+        let fault = Fault::new("must list at least one port");
+        report.value(&ports_at, fault.hint("use a port such as 9100, or a range such as 5000-5010"));
     }
     let subnets_at = at.key("subnets");
     few(section.ports.len(), &ports_at, report);
@@ -55,8 +57,8 @@ fn entry(section: IngressSection, at: &Path, report: &mut Report<'_>) -> Ingress
         match port_range(text) {
             Ok(range) => {
                 if let Some(other) = ports.iter().find(|other| meet(other, &range)) {
-                    let fault = Fault::new(format!("is partly said by {} already", shown(other)));
-                    report.value(&at, fault.hint("say each port once"));
+                    let fault = Fault::new(format!("overlaps the earlier port entry {}", shown(other)));
+                    report.value(&at, fault.hint("list each port only once"));
                 }
                 ports.push(range);
             }
@@ -68,10 +70,11 @@ fn entry(section: IngressSection, at: &Path, report: &mut Report<'_>) -> Ingress
     for (index, subnet) in subnets.iter().enumerate() {
         let earlier = subnets[..index].iter();
         if let Some(other) = earlier.copied().find(|other| overlap(other, subnet)) {
-            let fault = Fault::new(format!("overlaps {other}"));
-            // Positions are those of the document only while nothing is broken.
+            let fault = Fault::new(format!("overlaps the earlier subnet {other}"));
+            // Invalid subnets are dropped, so the indexes match the document only if all subnets
+            // are valid.
             if report.whole(&subnets_at) {
-                let hint = "say each address once";
+                let hint = "use subnets that do not overlap";
                 report.value(&subnets_at.index(index), fault.hint(hint));
             }
         }
@@ -86,18 +89,18 @@ fn entry(section: IngressSection, at: &Path, report: &mut Report<'_>) -> Ingress
 
 fn few(count: usize, at: &Path, report: &mut Report<'_>) {
     if count > MOST {
-        let fault = Fault::new(format!("has {count} entries"));
+        let fault = Fault::new(format!("has too many entries ({count})"));
         report.value(
             at,
-            fault.hint(format!("at most {MOST}; ranges say more at once")),
+            fault.hint(format!("the limit is {MOST}; combine entries into ranges")),
         );
     }
 }
 
-/// `9100` or `5000-5010`.
+/// Parses a port such as `9100`, or a range such as `5000-5010`.
 fn port_range(text: &str) -> Result<RangeInclusive<u16>, Fault> {
     let port = |text: &str| -> Option<u16> {
-        // Not `+80`, which a number may be written as.
+        // Reject `+80`, which the integer parser would accept.
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
         text.parse().ok().filter(|port| digits && *port > 0)
     };
@@ -108,14 +111,14 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, Fault> {
     match bounds {
         Some((first, last)) if first <= last => Ok(first..=last),
         Some((first, last)) => {
-            Err(Fault::new("ends before it begins").hint(format!("write {last}-{first}")))
+            Err(Fault::new("the port range ends before it starts").hint(format!("write the range as {last}-{first}")))
         }
-        None => Err(Fault::new("is neither a port nor a range of ports")
-            .hint("1 to 65535, for example 9100 or 5000-5010")),
+        None => Err(Fault::new("is not a valid port or port range")
+            .hint("use ports from 1 to 65535, such as 9100 or 5000-5010")),
     }
 }
 
-/// What two entries both admit, as a fault of the later one.
+/// Returns an error for the later rule if both rules allow some of the same traffic.
 fn both(earlier: &Ingress, later: &Ingress) -> Option<Fault> {
     let from_both = |a: &[IpNet], b: &[IpNet]| {
         a.is_empty() || b.is_empty() || a.iter().any(|a| b.iter().any(|b| overlap(a, b)))
@@ -129,10 +132,10 @@ fn both(earlier: &Ingress, later: &Ingress) -> Option<Fault> {
     })?;
     let what = format!("{} {}", earlier.protocol, shown(&shared));
     let fault = Fault::new(format!(
-        "admits {what}, which {} admits already",
+        "allows {what}, which the rule {} already allows",
         earlier.name
     ));
-    Some(fault.hint("put it into one entry"))
+    Some(fault.hint("list these ports in only one rule"))
 }
 
 fn meet(a: &RangeInclusive<u16>, b: &RangeInclusive<u16>) -> bool {

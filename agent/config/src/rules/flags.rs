@@ -1,11 +1,13 @@
-//! More flags that some versions' programs end with: data only. What is stored is not asked for them.
+//! Flag tables that were added after the first releases. Stored configs are not checked against
+//! them.
 
 use super::args::Program::{ApiServer, ControllerManager, Etcd, Kubelet, Scheduler};
 use super::gates::{CERTIFICATES, Gate, KUBERNETES, NEVER, Owned};
 
-const REMOVE: &str = "remove it";
+const REMOVE: &str = "remove the flag";
 
-/// Gone, in the order of versions; then new.
+/// More version limits for flags: first the removed flags, then the added flags, each sorted by
+/// version.
 #[rustfmt::skip]
 pub(super) const LATER_GATES: &[Gate] = &[
     Gate { programs: &[Kubelet], since: 0, gone: 21, instead: REMOVE,
@@ -20,10 +22,10 @@ pub(super) const LATER_GATES: &[Gate] = &[
         flags: &["enable-swagger-ui", "deserialization-cache-size"] },
     Gate { programs: &[ControllerManager], since: 0, gone: 24, instead: REMOVE,
         flags: &["deployment-controller-sync-period"] },
-    Gate { programs: &[Kubelet], since: 0, gone: 24, instead: "dockershim no longer exists; remove it",
+    Gate { programs: &[Kubelet], since: 0, gone: 24, instead: "dockershim no longer exists; remove the flag",
         flags: &["docker", "docker-only", "docker-root", "docker-env-metadata-whitelist", "docker-tls", "docker-tls-ca",
             "docker-tls-cert", "docker-tls-key"] },
-    Gate { programs: &[ApiServer], since: 0, gone: 25, instead: "use api-audiences",
+    Gate { programs: &[ApiServer], since: 0, gone: 25, instead: "use the flag api-audiences",
         flags: &["service-account-api-audiences"] },
     Gate { programs: &[ControllerManager], since: 0, gone: 25, instead: REMOVE,
         flags: &["register-retry-count"] },
@@ -35,10 +37,11 @@ pub(super) const LATER_GATES: &[Gate] = &[
         flags: &["volume-host-cidr-denylist", "volume-host-allow-local-loopback"] },
     Gate { programs: &[Kubelet], since: 0, gone: 31, instead: REMOVE,
         flags: &["iptables-masquerade-bit", "iptables-drop-bit"] },
-    // etcd 3.5 comes with Kubernetes 1.22 and 3.6 with 1.34, and the image's own is later than both.
-    Gate { programs: &[Etcd], since: 0, gone: 22, instead: "use log-level and logger",
+    // etcd 3.5 comes with Kubernetes 1.22 and etcd 3.6 with 1.34. The etcd in the OS image is newer
+    // than both.
+    Gate { programs: &[Etcd], since: 0, gone: 22, instead: "use the flags log-level and logger",
         flags: &["debug", "log-output", "log-package-levels"] },
-    Gate { programs: &[Etcd], since: 0, gone: 34, instead: "API v2 no longer exists; remove it",
+    Gate { programs: &[Etcd], since: 0, gone: 34, instead: "etcd's v2 API no longer exists; remove the flag",
         flags: &["enable-v2", "experimental-enable-v2v3", "proxy-failure-wait", "proxy-refresh-interval",
             "proxy-dial-timeout", "proxy-write-timeout", "proxy-read-timeout"] },
 
@@ -86,7 +89,7 @@ pub(super) const LATER_GATES: &[Gate] = &[
         flags: &["tls-curve-preferences"] },
 ];
 
-/// Flags that the program takes only without others, which the agent sets.
+/// Flags that the component does not accept together with flags that the agent sets.
 #[rustfmt::skip]
 pub(super) const LATER_OWNED: &[Owned] = &[
     Owned { programs: &[ControllerManager], instead: CERTIFICATES,

@@ -1,4 +1,4 @@
-//! Devices: their rules, the watchdog, and storage by iSCSI.
+//! Validates udev rules, kernel arguments, and the watchdog and iSCSI settings.
 
 use std::time::Duration;
 
@@ -8,66 +8,68 @@ use crate::path::Path;
 use crate::problem::Fault;
 use crate::report::Report;
 
-/// The longest rule; udev itself ends at 16 KiB.
+/// The maximum length of a udev rule in bytes. udev's own limit is 16 KiB.
 const RULE: usize = 4096;
 
-/// Devices know no shorter ones than a few seconds, and nobody waits longer.
+/// The shortest and longest watchdog timeout. Devices do not support less than a few seconds, and a
+/// longer wait is not useful.
 const TIMEOUT: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
 
-/// Judges `udevRules`. What udev makes of a rule it says itself, on the machine.
+/// Checks the basic form of `udevRules`. udev reports any other errors on the machine.
 pub(super) fn udev_rules(rules: &[String], at: &Path, report: &mut Report<'_>) {
     const SHAPE: &str =
-        "one rule each, for example 'SUBSYSTEM==\"block\", ATTR{queue/scheduler}=\"none\"'";
+        "write one udev rule per entry, for example 'SUBSYSTEM==\"block\", ATTR{queue/scheduler}=\"none\"'";
     for (index, rule) in rules.iter().enumerate() {
         let plain = rule.chars().all(|c| !c.is_control() || c == '\t');
         let fault = match rule.trim() {
-            rule if rule.contains('\n') => Fault::new("has several lines"),
-            // A line that is continued would take the next rule into itself.
-            rule if rule.ends_with('\\') => Fault::new("ends in a backslash"),
-            rule if rule.starts_with('#') || rule.is_empty() => Fault::new("is no rule"),
+            rule if rule.contains('\n') => Fault::new("a udev rule must be a single line"),
+            // A trailing backslash would join the next rule to this one.
+            rule if rule.ends_with('\\') => Fault::new("a udev rule must not end with a backslash"),
+            rule if rule.starts_with('#') || rule.is_empty() => Fault::new("a udev rule must not be empty or a comment"),
             rule if !plain || !rule.contains('=') || !rule.contains('"') => {
-                Fault::new("is no rule of udev's")
+                Fault::new("is not a valid udev rule")
             }
-            rule if rule.len() > RULE => Fault::new(format!("is longer than {RULE} bytes")),
+            rule if rule.len() > RULE => Fault::new(format!("a udev rule must not be longer than {RULE} bytes")),
             _ => continue,
         };
         report.value(&at.index(index), fault.hint(SHAPE));
     }
 }
 
-/// What the image is started by, by the beginning of its name, and why it is nobody else's.
+/// The prefixes of kernel arguments that the OS image reserves, each with the reason.
 const OWNED: [(&str, &str); 9] = [
-    ("usrhash=", "it says which system is started"),
-    ("root=", "the root is made by the image"),
-    ("init=", "the image knows what it starts"),
-    ("rdinit=", "the image knows what it starts"),
-    ("initrd=", "it is a part of the kernel image"),
-    ("rd.", "the image's initrd takes no settings"),
+    ("usrhash=", "usrhash selects the OS version that boots"),
+    ("root=", "the OS image creates the root file system"),
+    ("init=", "the OS image determines the init process"),
+    ("rdinit=", "the OS image determines the init process"),
+    ("initrd=", "the initrd is part of the kernel image"),
+    ("rd.", "the OS image's initrd has no settings"),
     (
         "systemd.",
-        "units are the image's; a config says what they do",
+        "systemd units belong to the OS image; use the config's fields to control them",
     ),
-    ("machined.", "a config says the same by its fields"),
-    ("--", "what is behind it would be told to the first program"),
+    ("machined.", "use the equivalent config fields"),
+    ("--", "arguments after -- would be passed to the init process"),
 ];
 
-/// The kernel takes 2048 bytes, of which the image has a few hundred.
+/// The maximum total length of extra kernel arguments. The kernel accepts 2048 bytes, of which the
+/// OS image uses a few hundred.
 const ARGUMENTS: usize = 1024;
 
-/// Judges `kernelArguments`.
+/// Validates `machine.kernelArguments`.
 pub(super) fn kernel_arguments(arguments: &[String], at: &Path, report: &mut Report<'_>) {
-    const SHAPE: &str = "one argument each, for example intel_iommu=on";
+    const SHAPE: &str = "write one kernel argument per entry, for example intel_iommu=on";
     for (index, argument) in arguments.iter().enumerate() {
         let owned = OWNED.iter().find(|(name, _)| argument.starts_with(name));
         let plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte);
         let fault = match owned {
             Some((name, why)) => {
-                Fault::new(format!("begins with {name}, which is the image's")).hint(*why)
+                Fault::new(format!("kernel arguments that start with {name} are reserved by the OS image")).hint(*why)
             }
-            None if argument.is_empty() => Fault::new("is empty").hint(SHAPE),
-            None if argument.contains(' ') => Fault::new("has a blank").hint(SHAPE),
+            None if argument.is_empty() => Fault::new("a kernel argument must not be empty").hint(SHAPE),
+            None if argument.contains(' ') => Fault::new("a kernel argument must not contain spaces").hint(SHAPE),
             None if !argument.bytes().all(plain) => {
-                Fault::new("is no argument of the kernel").hint(SHAPE)
+                Fault::new("is not a valid kernel argument").hint(SHAPE)
             }
             None => continue,
         };
@@ -76,13 +78,13 @@ pub(super) fn kernel_arguments(arguments: &[String], at: &Path, report: &mut Rep
     let all: usize = arguments.iter().map(|argument| argument.len() + 1).sum();
     if all > ARGUMENTS {
         let fault = Fault::new(format!(
-            "has {all} bytes, and the kernel takes {ARGUMENTS} beside its own"
+            "the kernel arguments total {all} bytes, but the limit is {ARGUMENTS}"
         ));
         report.value(at, fault);
     }
 }
 
-/// Judges `watchdog`.
+/// Validates `machine.watchdog` and returns its timeout.
 pub(super) fn watchdog(
     section: Option<WatchdogSection>,
     at: &Path,
@@ -92,14 +94,14 @@ pub(super) fn watchdog(
     let (least, most) = TIMEOUT;
     let fault = match timeout {
         Some(timeout) if (least..=most).contains(&timeout) => return Some(timeout),
-        Some(_) => Fault::new("is not between 10s and 10m"),
-        None => Fault::new("is not a duration"),
+        Some(_) => Fault::new("the watchdog timeout must be between 10s and 10m"),
+        None => Fault::new("the watchdog timeout is not a valid duration"),
     };
-    report.value(&at.key("timeout"), fault.hint("for example 1m"));
+    report.value(&at.key("timeout"), fault.hint("use a duration such as 1m"));
     None
 }
 
-/// Judges `iscsi`. Gives the name that the machine has to storage, where it is to have one.
+/// Validates `machine.iscsi`. Returns the initiator name if iSCSI is enabled.
 pub(super) fn iscsi(
     section: IscsiSection,
     cluster: &str,
@@ -111,10 +113,10 @@ pub(super) fn iscsi(
     if let Some(Err(fault)) = own.as_deref().map(qualified) {
         report.value(&at.key("initiatorName"), fault);
     } else if own.is_some() && !section.enabled {
-        let fault = Fault::new("means nothing without enabled: true");
+        let fault = Fault::new("has no effect unless iSCSI is enabled");
         report.later(
             &at.key("initiatorName"),
-            fault.hint("add it, or leave this out"),
+            fault.hint("add enabled: true, or remove initiatorName"),
         );
     }
     let id: String = cluster
@@ -131,14 +133,15 @@ pub(super) fn iscsi(
     section.enabled.then(|| own.unwrap_or_else(made))
 }
 
-/// RFC 3720: `iqn.` and a month, a domain turned round, and whatever its owner likes; or `eui.` and `naa.` with digits.
+/// Checks an iSCSI name (RFC 3720): `iqn.` with a year and month, a reversed domain and an optional
+/// suffix, or `eui.` or `naa.` with hexadecimal digits.
 fn qualified(name: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write iqn.YEAR-MONTH.DOMAIN:NAME, for example iqn.2004-10.com.example:db1";
+    const SHAPE: &str = "write the name as iqn.YEAR-MONTH.DOMAIN:NAME, for example iqn.2004-10.com.example:db1";
     let allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.:".contains(&byte);
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err(Fault::new("has upper case letters")
-            .hint("write it in lower case: storage compares the letters"));
+        return Err(Fault::new("the initiator name must not contain upper-case letters")
+            .hint("write the name in lower case; storage systems compare it case-sensitively"));
     }
     let month = |rest: &str| {
         let (month, domain) = rest.split_once('.')?;
@@ -159,6 +162,6 @@ fn qualified(name: &str) -> Result<(), Fault> {
     if shaped && name.len() <= 223 && name.bytes().all(allowed) {
         Ok(())
     } else {
-        Err(Fault::new("is not the name of an iSCSI initiator").hint(SHAPE))
+        Err(Fault::new("is not a valid iSCSI initiator name").hint(SHAPE))
     }
 }

@@ -1,4 +1,4 @@
-//! Kernel parameters and modules.
+//! Validates sysctls and kernel modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,13 +6,13 @@ use crate::path::Path;
 use crate::problem::Fault;
 use crate::report::Report;
 
-/// Parameters the node cannot do without; another value would break pods without saying why.
+/// The sysctls that a node requires. Any other value would silently break pod networking.
 const FIXED: &[(&str, &str)] = &[
     ("net.ipv4.ip_forward", "1"),
     ("net.ipv6.conf.all.forwarding", "1"),
 ];
 
-/// Judges `sysctls`.
+/// Validates `machine.sysctls`.
 pub(super) fn sysctls(sysctls: &BTreeMap<String, String>, at: &Path, report: &mut Report<'_>) {
     for (name, value) in sysctls {
         let at = at.key(name);
@@ -22,26 +22,26 @@ pub(super) fn sysctls(sysctls: &BTreeMap<String, String>, at: &Path, report: &mu
         }
         let plain = value.chars().all(|c| !c.is_control() || c == '\t');
         if value.trim().is_empty() || !plain || value.len() > 1024 {
-            let fault = Fault::new("is not a value for a kernel parameter");
-            report.value(&at, fault.hint("one line of at most 1024 characters"));
+            let fault = Fault::new("is not a valid sysctl value");
+            report.value(&at, fault.hint("use one line of at most 1024 characters"));
         }
         let fixed = FIXED
             .iter()
             .find(|(fixed, _)| *fixed == name.replace('/', "."));
         if let Some((_, wanted)) = fixed.filter(|(_, wanted)| value.trim() != *wanted) {
-            let fault = Fault::new("would keep pods from reaching each other");
-            report.value(&at, fault.hint(format!("only {wanted} is accepted")));
+            let fault = Fault::new("this value would break pod-to-pod networking");
+            report.value(&at, fault.hint(format!("the value must be {wanted}")));
         }
     }
 }
 
 fn sysctl_name(name: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write it dotted, for example net.core.somaxconn";
+    const SHAPE: &str = "use the dotted name, for example net.core.somaxconn";
     let allowed = |byte: u8| {
         byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/' | b':' | b'@')
     };
-    // Whichever of dot and slash comes first separates, and the other is an interface's own dot:
-    // net.ipv4.conf.eth0/100.forwarding, or net/ipv4/conf/eth0.100/forwarding.
+    // The first dot or slash is the separator, and the other character stands for a dot in an
+    // interface name: net.ipv4.conf.eth0/100.forwarding, or net/ipv4/conf/eth0.100/forwarding.
     let separator = if name.find('/') < name.find('.') && name.contains('/') {
         '/'
     } else {
@@ -51,19 +51,20 @@ fn sysctl_name(name: &str) -> Result<(), Fault> {
     let parts: Vec<&str> = name.split(separator).collect();
     let climbs = name.split(['.', '/']).any(str::is_empty);
     if name.len() > 200 || parts.len() < 2 || climbs || !name.bytes().all(allowed) {
-        return Err(Fault::new("is not the name of a kernel parameter").hint(SHAPE));
+        return Err(Fault::new("is not a valid sysctl name").hint(SHAPE));
     }
     const ROOTS: &[&str] = &[
         "abi", "crypto", "debug", "dev", "fs", "kernel", "net", "sunrpc", "user", "vm",
     ];
     if !ROOTS.contains(&parts[0]) {
-        let hint = format!("it starts with one of {}", ROOTS.join(", "));
-        return Err(Fault::new("is not the name of a kernel parameter").hint(hint));
+        let hint = format!("the name must start with one of {}", ROOTS.join(", "));
+        return Err(Fault::new("is not a valid sysctl name").hint(hint));
     }
     Ok(())
 }
 
-/// Judges `kernelModules`: a name each, and perhaps parameters. Gives the names, and the parameters of those that have any.
+/// Validates `machine.kernelModules`, whose entries are a module name and optional parameters.
+/// Returns the names, and the parameters by module.
 pub(super) fn modules(
     texts: Vec<String>,
     at: &Path,
@@ -77,10 +78,10 @@ pub(super) fn modules(
         let module = words.next().unwrap_or_default();
         let own: Vec<_> = words.collect();
         if own.iter().any(|word| !is_parameter(word)) {
-            let hint = "name=value each, for example nf_conntrack hashsize=131072";
+            let hint = "write each parameter as name=value, for example nf_conntrack hashsize=131072";
             report.value(
                 &at,
-                Fault::new("has what is no parameter of a module").hint(hint),
+                Fault::new("has an invalid kernel module parameter").hint(hint),
             );
         }
         if !own.is_empty() {
@@ -89,22 +90,22 @@ pub(super) fn modules(
         modules.push(module.to_owned());
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
         if module.is_empty() || module.len() > 64 || !module.bytes().all(allowed) {
-            let hint = "letters, digits, _ and -, for example br_netfilter; no path";
+            let hint = "use only letters, digits, _ and -, without a path, for example br_netfilter";
             report.value(
                 &at,
-                Fault::new("is not the name of a kernel module").hint(hint),
+                Fault::new("is not a valid kernel module name").hint(hint),
             );
         } else if !seen.insert(module.replace('-', "_")) {
             report.value(
                 &at,
-                Fault::new("is listed twice").hint("remove one of them"),
+                Fault::new("the kernel module is listed twice").hint("remove the duplicate"),
             );
         }
     }
     (modules, parameters)
 }
 
-/// As `modprobe.d` reads it: one word, without quotes.
+/// Whether `word` is a valid module parameter for `modprobe.d`: a single word without quotes.
 fn is_parameter(word: &str) -> bool {
     let name = word.split('=').next().unwrap_or_default();
     let plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'\\#".contains(&byte);

@@ -1,4 +1,4 @@
-//! Which disk is meant, and what further ones are for.
+//! Validates disk selectors and data volumes.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ pub(super) fn disk(section: DiskSection, at: &Path, report: &mut Report<'_>) -> 
     } = section;
     for (key, text) in [("serial", &serial), ("wwn", &wwn), ("model", &model)] {
         let Some(text) = text else { continue };
-        // What a disk says of itself is ASCII, and short.
+        // Disks report these identifiers as short ASCII strings.
         if text.trim().is_empty()
             || text.len() > 128
             || !text.chars().all(|c| c == ' ' || c.is_ascii_graphic())
         {
-            let fault = Fault::new(format!("is not the {key} of a disk"));
-            report.value(&at.key(key), fault.hint("as machinectl install shows it"));
+            let fault = Fault::new(format!("is not a valid disk {key}"));
+            report.value(&at.key(key), fault.hint("copy the value that machinectl install shows"));
         }
     }
     if let Some(path) = &path {
@@ -33,8 +33,8 @@ pub(super) fn disk(section: DiskSection, at: &Path, report: &mut Report<'_>) -> 
             .strip_prefix("/dev/")
             .is_some_and(|rest| rest.split('/').all(plain));
         if !device || path.len() > 255 || !path.chars().all(|c| c.is_ascii_graphic()) {
-            let fault = Fault::new("is not a device");
-            report.value(&at.key("path"), fault.hint("for example /dev/nvme0n1"));
+            let fault = Fault::new("is not a valid device path");
+            report.value(&at.key("path"), fault.hint("use a path such as /dev/nvme0n1"));
         }
     }
     let size = size.and_then(|text| report.parse::<DiskSize>(&at.key("size"), &text));
@@ -47,13 +47,14 @@ pub(super) fn disk(section: DiskSection, at: &Path, report: &mut Report<'_>) -> 
     }
 }
 
-/// Below these is nothing of the machine's own, but for [`TAKEN`].
+/// The directories in which volumes may be mounted. The OS uses nothing in them except
+/// [`RESERVED_MOUNT_PATHS`].
 const BELOW: [&str; 4] = ["/var/lib/", "/var/mnt/", "/mnt/", "/srv/"];
 
-/// Where a member of etcd has its data.
+/// The etcd member's data directory.
 const ETCD: &str = "/var/lib/etcd";
 
-/// What has a partition of its own, or must not go with a disk.
+/// Directories that have their own partition, or that must not depend on a data disk.
 const TAKEN: [&str; 4] = [
     ETCD,
     "/var/lib/machined",
@@ -61,7 +62,8 @@ const TAKEN: [&str; 4] = [
     "/var/lib/systemd",
 ];
 
-/// `etcd`: whether the machine may have a member of etcd, whose data may have a disk of its own.
+/// Validates `machine.volumes`. If `may_run_etcd` is true, a volume may be mounted at etcd's data
+/// directory.
 pub(super) fn volumes(
     sections: Vec<DataVolumeSection>,
     etcd: bool,
@@ -75,26 +77,26 @@ pub(super) fn volumes(
         let name = at.key("name");
         match check_label(&section.name) {
             Err(fault) => report.value(&name, fault),
-            // A partition's name has 36 characters.
+            // A GPT partition name has at most 36 characters.
             Ok(()) if section.name.len() > 30 => {
                 report.value(
                     &name,
-                    Fault::new("is too long").hint("at most 30 characters"),
+                    Fault::new("the volume name is too long").hint("use at most 30 characters"),
                 );
             }
             Ok(()) if !names.insert(section.name.clone()) => {
                 report.value(
                     &name,
-                    Fault::new("is the name of another volume").hint("choose another"),
+                    Fault::new("another volume has the same name").hint("choose another name"),
                 );
             }
             Ok(()) => {}
         }
         let mount_path = section.mount_path.trim_end_matches('/').to_owned();
-        // etcd's data has that name on whichever disk it is.
+        // etcd's partition is named `etcd` on any disk.
         if is_system_partition(&section.name) && (section.name != "etcd" || mount_path != ETCD) {
-            let fault = Fault::new("is what a partition of the machine's own disk is called");
-            report.later(&name, fault.hint("choose another"));
+            let fault = Fault::new("the name is reserved for a system partition");
+            report.later(&name, fault.hint("choose another name"));
         }
         let path = at.key("mountPath");
         let fault = place(&mount_path);
@@ -103,22 +105,22 @@ pub(super) fn volumes(
         } else if !paths.insert(mount_path.clone()) {
             report.value(
                 &path,
-                Fault::new("is where another volume is mounted").hint("choose another path"),
+                Fault::new("another volume is mounted at this path").hint("choose another path"),
             );
         }
         let disk = disk(section.disk, &at.key("disk"), report);
         if disk.is_empty() && report.whole(&at.key("disk")) {
-            let fault = Fault::new("says nothing of the disk");
+            let fault = Fault::new("the disk selector is empty");
             report.value(
                 &at.key("disk"),
-                fault.hint("for example {serial: S64GNX0T123456}"),
+                fault.hint("select a disk, for example {serial: S64GNX0T123456}"),
             );
         }
         if section.erase && !disk.names_one() && report.whole(&at.key("disk")) {
-            let fault = Fault::new("needs a disk that is meant for sure");
+            let fault = Fault::new("erasing requires a selector that identifies exactly one disk");
             report.value(
                 &at.key("erase"),
-                fault.hint("add its serial or wwn to disk"),
+                fault.hint("add the disk's serial or wwn to the disk selector"),
             );
         }
         let size = section
@@ -126,7 +128,7 @@ pub(super) fn volumes(
             .and_then(|text| report.parse::<DiskSize>(&at.key("size"), &text));
         let bytes = size.as_ref().and_then(DiskSize::exactly);
         if size.is_some() && bytes.is_none() {
-            let fault = Fault::new("is a bound").hint("write a size, for example 200GB");
+            let fault = Fault::new("must be an exact size, not a comparison").hint("use a size such as 200GB");
             report.value(&at.key("size"), fault);
         }
         DataVolume {
@@ -147,11 +149,11 @@ fn place(path: &str) -> Option<Fault> {
         .all(|part| !matches!(part, "" | "." | ".."));
     let clean = plain && path.len() < 200 && !path.chars().any(|c| c.is_control() || c == ' ');
     if !clean || !BELOW.iter().any(|above| path.starts_with(above)) {
-        let hint = format!("a folder below {}", BELOW.join(", "));
-        return Some(Fault::new("is no place for a volume").hint(hint));
+        let hint = format!("use a directory under {}", BELOW.join(", "));
+        return Some(Fault::new("is not an allowed mount path for a volume").hint(hint));
     }
     let inside = |taken: &&str| path == *taken || path.starts_with(&format!("{taken}/"));
     let taken = TAKEN.into_iter().find(inside)?;
-    let fault = Fault::new(format!("is in {taken}, which is the machine's own"));
-    Some(fault.hint("for example /var/mnt/data"))
+    let fault = Fault::new(format!("is inside {taken}, which the OS reserves"));
+    Some(fault.hint("use a path such as /var/mnt/data"))
 }

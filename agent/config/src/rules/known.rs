@@ -1,5 +1,5 @@
-//! What the programs know by their own word: the tables that `image/flags.sh` writes. Of versions that are not in them
-//! nothing is known here.
+//! Checks flags and feature gates against the tables that `image/flags.sh` generates from the
+//! components' binaries. Versions that are not in the tables are not checked.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -14,15 +14,18 @@ use crate::report::Report;
 use crate::suggest;
 use crate::types::{Arg, KubernetesVersion};
 
-/// `PROGRAM FLAG KIND MINOR…`; etcd is the image's own, whatever the version.
+/// One line per flag: `PROGRAM FLAG KIND MINOR…`. The etcd lines describe the etcd in the OS image,
+/// for any Kubernetes version.
 const FLAGS: &str = include_str!("known/flags.txt");
-/// `GATE free|true|false MINOR…`: a gate that is not free is locked to its value.
+/// One line per feature gate: `GATE free|true|false MINOR…`. `true` and `false` mean that the gate
+/// is locked to that value.
 const GATES: &str = include_str!("known/gates.txt");
 
-/// Not locked.
+/// The table's value for a feature gate that is not locked.
 const FREE: &str = "free";
 
-/// etcd's `experimental-…` flags that are feature gates since 3.6, and their names; all others lost the word alone.
+/// etcd's `experimental-…` flags that became feature gates in 3.6, each with its gate's name. All
+/// other experimental flags only lost the prefix.
 pub const ETCD_GATES: [(&str, &str); 6] = [
     ("compact-hash-check-enabled", "CompactHashCheck"),
     ("enable-lease-checkpoint", "LeaseCheckpoint"),
@@ -35,7 +38,8 @@ pub const ETCD_GATES: [(&str, &str); 6] = [
     ),
 ];
 
-/// Minors by name, and by what else the row says.
+/// Maps a name and its attribute (a flag's type or a gate's lock) to the minor versions that have
+/// them.
 type Table = BTreeMap<(&'static str, &'static str), Vec<u16>>;
 
 static KNOWN_GATES: LazyLock<Table> = LazyLock::new(|| {
@@ -47,7 +51,7 @@ static KNOWN_GATES: LazyLock<Table> = LazyLock::new(|| {
     GATES.lines().filter_map(row).collect()
 });
 
-/// By program: flag and kind.
+/// The known flags and their types, by component.
 static KNOWN_FLAGS: LazyLock<BTreeMap<&'static str, Table>> = LazyLock::new(|| {
     let mut all = BTreeMap::<_, Table>::new();
     for line in FLAGS.lines() {
@@ -61,19 +65,20 @@ static KNOWN_FLAGS: LazyLock<BTreeMap<&'static str, Table>> = LazyLock::new(|| {
     all
 });
 
-/// What is wrong with an argument: its name, or what it is given.
+/// An error in a command line argument's name or value.
 pub(super) enum Wrong {
     Name(Fault),
     Value(Fault),
 }
 
-/// Whether a table says anything of a version.
+/// Whether the tables have data for this Kubernetes version.
 fn covers(version: KubernetesVersion) -> bool {
     let mut rows = KNOWN_GATES.values();
     rows.any(|minors| minors.contains(&version.minor()))
 }
 
-/// Whether the program of this version starts with the argument. Of etcd nothing is known here.
+/// Checks that the component accepts the argument in this Kubernetes version. etcd's arguments are
+/// not checked here.
 pub(super) fn arg(
     program: Program,
     name: &str,
@@ -97,7 +102,7 @@ pub(super) fn arg(
     }
 }
 
-/// Whether the image's own etcd starts with the argument.
+/// Checks that the etcd in the OS image accepts the argument.
 pub(super) fn etcd_arg(Arg { name, value }: &Arg) -> Result<(), Wrong> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     if ETCD_GATES.iter().any(|(flag, _)| *flag == name) {
@@ -119,35 +124,35 @@ fn fits(
     match all.clone().find(|(flag, _)| *flag == name) {
         Some((_, what)) => kind(what, value),
         None => {
-            let fault = Fault::new(format!("{whose} does not know --{name}"));
+            let fault = Fault::new(format!("{whose} has no flag --{name}"));
             Err(Wrong::Name(hinted(fault, name, all.map(|(flag, _)| flag))))
         }
     }
 }
 
-/// As Go reads them.
+/// Checks that Go's flag parser accepts the value for a flag of this type.
 fn kind(what: &str, value: &str) -> Result<(), Wrong> {
     let bare = value.strip_prefix(['-', '+']).unwrap_or(value);
     let (right, shape, hint) = match what {
         "int" => (
             bare.starts_with('0') || bare.parse::<u64>().is_ok(),
-            "a whole number",
-            "digits alone, without a unit",
+            "an integer",
+            "use only digits, without a unit",
         ),
-        "float" => (bare.parse::<f64>().is_ok(), "a number", "for example 0.5"),
+        "float" => (bare.parse::<f64>().is_ok(), "a number", "use a number such as 0.5"),
         "duration" => (
             duration::parse(bare).is_some(),
             "a duration",
-            "for example 10s, 5m or 1h30m",
+            "use a duration such as 10s, 5m or 1h30m",
         ),
-        "bool" => (truth(value).is_some(), "a truth value", "true or false"),
+        "bool" => (truth(value).is_some(), "a boolean", "use true or false"),
         _ => return Ok(()),
     };
     if right {
         Ok(())
     } else {
         Err(Wrong::Value(
-            Fault::new(format!("is not {shape}")).hint(hint),
+            Fault::new(format!("must be {shape}")).hint(hint),
         ))
     }
 }
@@ -163,11 +168,11 @@ fn truth(word: &str) -> Option<bool> {
 fn hinted<'c>(fault: Fault, name: &str, all: impl Iterator<Item = &'c str>) -> Fault {
     match suggest::nearest(name, all) {
         Some(near) => fault.hint(format!("did you mean {near}?")),
-        None => fault.hint("remove it"),
+        None => fault.hint("remove it from the config"),
     }
 }
 
-/// Whether a program of this version starts with these: `NAME=true,OTHER=false`.
+/// Checks a `--feature-gates` value such as `NAME=true,OTHER=false` for this Kubernetes version.
 pub(super) fn gates(value: &str, version: KubernetesVersion) -> Result<(), Fault> {
     for one in value
         .split(',')
@@ -177,15 +182,15 @@ pub(super) fn gates(value: &str, version: KubernetesVersion) -> Result<(), Fault
         let pair = one.split_once('=');
         let pair = pair.and_then(|(name, word)| Some((name, truth(word.trim())?)));
         let Some((name, on)) = pair else {
-            let fault = Fault::new("is no list of feature gates");
-            return Err(fault.hint("for example NodeSwap=true,UserNamespacesSupport=false"));
+            let fault = Fault::new("is not a valid list of feature gates");
+            return Err(fault.hint("write the list like NodeSwap=true,UserNamespacesSupport=false"));
         };
         gate(name.trim(), on, version)?;
     }
     Ok(())
 }
 
-/// Judges the `featureGates` of a component's configuration.
+/// Validates the `featureGates` field of a component's configuration.
 pub(super) fn switches(
     config: &Map<String, Value>,
     at: &Path,
@@ -200,9 +205,10 @@ pub(super) fn switches(
     }
 }
 
-/// Whether a program of this version starts with the gate so.
+/// Checks that the feature gate exists in this Kubernetes version and is not locked to the opposite
+/// value.
 fn gate(name: &str, on: bool, version: KubernetesVersion) -> Result<(), Fault> {
-    // One may say whose gate it is.
+    // The name may have a `component:` prefix.
     let name = name.rsplit_once(':').map_or(name, |(_, name)| name);
     if !covers(version) {
         return Ok(());
@@ -214,8 +220,8 @@ fn gate(name: &str, on: bool, version: KubernetesVersion) -> Result<(), Fault> {
     match here.iter().find(|(gate, _)| *gate == name) {
         Some((_, lock)) if *lock == FREE || *lock == on.to_string() => Ok(()),
         Some((_, lock)) => {
-            let fault = Fault::new(format!("{name} is {lock} for good in Kubernetes {version}"));
-            Err(fault.hint("remove it"))
+            let fault = Fault::new(format!("the feature gate {name} is locked to {lock} in Kubernetes {version}"));
+            Err(fault.hint("remove the feature gate"))
         }
         None => {
             let fault = Fault::new(format!("Kubernetes {version} has no feature gate {name}"));

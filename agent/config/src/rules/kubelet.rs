@@ -1,4 +1,4 @@
-//! The kubelet's part.
+//! Validates the `machine.kubelet` section.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -69,7 +69,7 @@ pub(super) fn judge(
         Program::Kubelet,
         &args_at,
         kept,
-        "only what is below /var lasts on a machine",
+        "put the file under /var, the only persistent directory on a machine",
         report,
     );
     Kubelet {
@@ -82,38 +82,39 @@ pub(super) fn judge(
     }
 }
 
-/// What the API server takes of one object, in all.
+/// The API server's limit on the total size of an object's annotations, in bytes.
 const ANNOTATIONS: usize = 256 << 10;
 
 fn annotations(annotations: &BTreeMap<String, String>, at: &Path, report: &mut Report<'_>) {
     for key in annotations.keys() {
-        // Kubernetes compares them without regard to case, and some have capital letters before the slash.
+        // Kubernetes validates annotation keys case-insensitively, and some have upper-case letters
+        // in their prefix.
         if let Err(fault) = labels::key(&key.to_ascii_lowercase()) {
             report.key(&at.key(key), fault);
         }
     }
     let size = |(key, value): (&String, &String)| key.len() + value.len();
     let all: usize = annotations.iter().map(size).sum();
-    // Others annotate the node too.
+    // Leave half of the limit for annotations from other sources.
     if all > ANNOTATIONS / 2 {
         let fault = Fault::new(format!(
-            "has {all} bytes, and a node takes 256 KiB from all"
+            "the annotations total {all} bytes, and share a node's limit of 256 KiB with those from other sources"
         ));
-        report.value(at, fault.hint("at most 128 KiB"));
+        report.value(at, fault.hint("use at most 128 KiB"));
     }
 }
 
 fn node_ip(text: &str, at: &Path, report: &mut Report<'_>) -> Option<IpAddr> {
     let fault = match text.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() => {
-            Fault::new(format!("{ip} cannot be a node's address"))
+            Fault::new(format!("{ip} cannot be used as a node IP"))
         }
         Ok(ip) => return Some(ip),
         Err(_) => Fault::new("is not an IP address"),
     };
     report.value(
         at,
-        fault.hint("an address of the machine, for example 10.0.2.15"),
+        fault.hint("use one of the machine's addresses, such as 10.0.2.15"),
     );
     None
 }
@@ -130,8 +131,8 @@ fn taints(sections: Vec<TaintSection>, at: &Path, report: &mut Report<'_>) -> Ve
             report.value(&at.key("value"), fault);
         }
         if report.whole(&at) && !seen.insert((key.clone(), effect.as_str())) {
-            let fault = Fault::new(format!("is a second taint of this key with {effect}"));
-            report.value(&at, fault.hint("remove one of them"));
+            let fault = Fault::new(format!("another taint has the same key and the effect {effect}"));
+            report.value(&at, fault.hint("remove the duplicate"));
         }
         taints.push(Taint { key, value, effect });
     }
@@ -153,7 +154,7 @@ fn extra_config(
             .iter()
             .fold(at.clone(), |path, field| path.key(field));
         if value.is_some() {
-            report.key(&path, Fault::new("is set by the agent").hint(*instead));
+            report.key(&path, Fault::new("is managed by the agent and cannot be set").hint(*instead));
         }
     }
     for (field, value) in config {
@@ -183,8 +184,8 @@ fn extra_config(
         fields.filter(|(since, field)| !version.at_least(*since) && config.contains_key(*field))
     };
     let fault = |since: u16| {
-        let message = format!("kubelet {version} does not know it (new in v1.{since})");
-        Fault::new(message).hint("remove it")
+        let message = format!("kubelet {version} does not support this field (added in v1.{since})");
+        Fault::new(message).hint("remove the field")
     };
     for (since, field) in new(FIELDS_SINCE) {
         report.key(&at.key(field), fault(since));

@@ -1,4 +1,4 @@
-//! What the fields of `KubeletConfiguration` hold.
+//! The fields of `KubeletConfiguration` and their types.
 
 use super::fields::Kind::{Bool, Duration, Float, Int, List, Map, Switches, Text, Texts};
 use super::fields::{self, Fields};
@@ -11,7 +11,7 @@ pub(crate) fn is_kubelet_field(name: &str) -> bool {
     FIELDS.iter().any(|(_, names)| names.contains(&name))
 }
 
-/// Of `kubelet.config.k8s.io/v1beta1`, by kind.
+/// The top-level fields of `kubelet.config.k8s.io/v1beta1`, grouped by type.
 #[rustfmt::skip]
 pub(super) const FIELDS: Fields = &[
     (Bool, &["failSwapOn", "serializeImagePulls", "protectKernelDefaults", "makeIPTablesUtilChains",
@@ -49,7 +49,8 @@ pub(super) const FIELDS: Fields = &[
         "topologyManagerPolicyOptions", "defaultPodSysctls"]),
 ];
 
-/// Fields inside its sections; `logging` has others in each version.
+/// The nested fields of `KubeletConfiguration`. `logging` is omitted, because its fields differ in
+/// each version.
 pub(super) const SECTIONS: Sections = &[
     (&["authentication"], &["x509", "webhook", "anonymous"]),
     (&["authentication", "webhook"], &["enabled", "cacheTTL"]),
@@ -70,7 +71,7 @@ pub(super) const SECTIONS: Sections = &[
     (&["tracing"], &["endpoint", "samplingRatePerMillion"]),
 ];
 
-/// What is wrong with a field that the kubelet does not know.
+/// Returns an error if `KubeletConfiguration` has no field of this name.
 pub fn unknown(field: &str) -> Option<Fault> {
     fields::unknown(FIELDS, OWNED_FIELDS, "kubelet", field)
 }

@@ -1,4 +1,5 @@
-//! Values of `KubeletConfiguration` that kubelet ends over, though they are of the right kind, and those that only its pods suffer from.
+//! Rejects `KubeletConfiguration` values that have the right type, but would make kubelet exit or
+//! break its pods.
 
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use crate::path::Path;
 use crate::problem::Fault;
 use crate::report::Report;
 
-/// Fields that take one of some words.
+/// The enum fields, each with its allowed values.
 const WORDS: [(&str, &[&str]); 6] = [
     ("cpuManagerPolicy", &["none", "static"]),
     ("memoryManagerPolicy", &["None", "Static"]),
@@ -32,7 +33,7 @@ const WORDS: [(&str, &[&str]); 6] = [
     ),
 ];
 
-/// What pods can be evicted over.
+/// The eviction signals that kubelet supports.
 const SIGNALS: [&str; 9] = [
     "memory.available",
     "nodefs.available",
@@ -45,15 +46,16 @@ const SIGNALS: [&str; 9] = [
     "pid.available",
 ];
 
-/// What can be kept from pods.
+/// The resources that `systemReserved` and `kubeReserved` can reserve.
 const RESERVED: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 
-const QUANTITY: &str = "for example 500Mi or 2G, without B";
+const QUANTITY: &str = "use a quantity such as 500Mi or 2G, without a trailing B";
 
-/// A field, perhaps one of its entries, and what is wrong there.
+/// A field's name, the key of its invalid map entry if there is one, and the error.
 type Wrong = (&'static str, Option<String>, Fault);
 
-/// Judges them. `by_flags`: whether arguments keep processors from pods.
+/// Validates the values in kubelet's `extraConfig`. `reserved_by_flags` is true if kubelet's
+/// arguments reserve CPUs.
 pub(super) fn judge(
     config: &Map<String, Value>,
     by_flags: bool,
@@ -76,15 +78,15 @@ pub(super) fn judge(
     for (index, server) in servers.into_iter().flatten().enumerate() {
         let address = server.as_str().and_then(|text| text.parse::<IpAddr>().ok());
         if address.is_none() {
-            let fault = Fault::new("is not an IP address: pods would resolve no names");
+            let fault = Fault::new("is not an IP address, so pods could not resolve names");
             let fault =
-                fault.hint("for example 169.254.20.10; without the field it is the cluster's own");
+                fault.hint("use an address such as 169.254.20.10, or remove the field to use the cluster DNS");
             report.later(&at.key("clusterDNS").index(index), fault);
         }
     }
 }
 
-/// Files that name DNS servers on every machine.
+/// The `resolv.conf` files that exist on every machine.
 const RESOLVERS: [&str; 4] = [
     "/etc/resolv.conf",
     "/run/systemd/resolve/resolv.conf",
@@ -92,20 +94,20 @@ const RESOLVERS: [&str; 4] = [
     "/usr/lib/systemd/resolv.conf",
 ];
 
-/// kubelet starts with them, and its pods do not, or without names.
+/// Finds values that kubelet accepts, but that prevent pods from starting or from resolving names.
 fn of_pods(config: &Map<String, Value>) -> Vec<Wrong> {
     let mut wrong = Vec::new();
     let field = "maxPods";
     if config.get(field).and_then(Value::as_i64) == Some(0) {
-        let fault = Fault::new("leaves room for no pod, those of the control plane among them");
-        wrong.push((field, None, fault.hint("for example 110")));
+        let fault = Fault::new("must not be 0: no pods could run, including the control plane's");
+        wrong.push((field, None, fault.hint("use a limit such as 110")));
     }
     let field = "resolvConf";
     let there =
         |path: &str| path.is_empty() || RESOLVERS.contains(&path) || path.starts_with("/var/");
     if text(config, field).is_some_and(|path| !there(path)) {
-        let fault = Fault::new("names a file that is on no machine: pods would not start");
-        let hint = "/run/systemd/resolve/resolv.conf, or one below /var";
+        let fault = Fault::new("the file does not exist on machines, so pods would not start");
+        let hint = "use /run/systemd/resolve/resolv.conf, or a file under /var";
         wrong.push((field, None, fault.hint(hint)));
     }
     wrong
@@ -115,7 +117,8 @@ fn text<'c>(config: &'c Map<String, Value>, field: &str) -> Option<&'c str> {
     config.get(field)?.as_str()
 }
 
-/// Of a map, names and texts; what else is in it is told elsewhere.
+/// Returns the entries of a map field that have string values. The type check reports the other
+/// entries.
 fn entries<'c>(
     config: &'c Map<String, Value>,
     field: &str,
@@ -125,23 +128,23 @@ fn entries<'c>(
     entries.filter_map(|(name, value)| Some((name, value.as_str()?)))
 }
 
-/// Who may do what on the kubelet's own port.
+/// Checks the authorization mode of kubelet's API.
 fn authorization(config: &Map<String, Value>) -> Option<Wrong> {
     let mut modes = entries(config, "authorization").filter(|(name, _)| *name == "mode");
     let (name, mode) = modes.next()?;
     let strange = !["", "AlwaysAllow", "Webhook"].contains(&mode);
     strange.then(|| {
-        let fault = Fault::new("is no mode of the kubelet's").hint("AlwaysAllow or Webhook");
+        let fault = Fault::new("is not a valid kubelet authorization mode").hint("use AlwaysAllow or Webhook");
         ("authorization", Some(name.clone()), fault)
     })
 }
 
 fn words(config: &Map<String, Value>) -> Vec<Wrong> {
     let judged = WORDS.into_iter().filter_map(|(field, words)| {
-        // None at all is the default.
+        // An empty string selects the default.
         let word = text(config, field).filter(|word| !word.is_empty())?;
-        let fault = Fault::new("is no value that kubelet knows");
-        let fault = fault.hint(format!("one of {}", words.join(", ")));
+        let fault = Fault::new("is not a value that kubelet supports");
+        let fault = fault.hint(format!("use one of {}", words.join(", ")));
         (!words.contains(&word)).then_some((field, None, fault))
     });
     judged.collect()
@@ -158,15 +161,15 @@ fn evictions(config: &Map<String, Value>) -> Vec<Wrong> {
     ] {
         for (signal, value) in entries(config, field) {
             let fault = if !SIGNALS.contains(&signal.as_str()) {
-                let fault = Fault::new("is nothing that kubelet watches");
-                fault.hint(format!("one of {}", SIGNALS.join(", ")))
+                let fault = Fault::new("is not a kubelet eviction signal");
+                fault.hint(format!("use one of {}", SIGNALS.join(", ")))
             } else if field != GRACE && !is_part(value) && !is_quantity(value) {
-                Fault::new("is neither an amount nor a part of it").hint("for example 500Mi or 10%")
+                Fault::new("must be a quantity or a percentage").hint("use a value such as 500Mi or 10%")
             } else if field == "evictionSoft"
                 && entries(config, GRACE).all(|(known, _)| known != signal)
             {
-                let fault = Fault::new(format!("has no time in {GRACE}"));
-                fault.hint(format!("add {signal}: 1m there"))
+                let fault = Fault::new(format!("the soft eviction threshold has no grace period in {GRACE}"));
+                fault.hint(format!("add {signal}: 1m to {GRACE}"))
             } else {
                 continue;
             };
@@ -177,13 +180,13 @@ fn evictions(config: &Map<String, Value>) -> Vec<Wrong> {
 }
 
 fn amounts(config: &Map<String, Value>) -> Vec<Wrong> {
-    let no_amount = || Fault::new("is no amount").hint(QUANTITY);
+    let no_amount = || Fault::new("is not a valid Kubernetes quantity").hint(QUANTITY);
     let mut wrong = Vec::new();
     for field in ["systemReserved", "kubeReserved"] {
         for (name, value) in entries(config, field) {
             let fault = if !RESERVED.contains(&name.as_str()) {
-                let fault = Fault::new("is nothing that can be kept from pods");
-                fault.hint(format!("one of {}", RESERVED.join(", ")))
+                let fault = Fault::new("is not a resource that kubelet can reserve");
+                fault.hint(format!("use one of {}", RESERVED.join(", ")))
             } else if !is_quantity(value) {
                 no_amount()
             } else {
@@ -203,7 +206,7 @@ fn processors(config: &Map<String, Value>, by_flags: bool) -> Option<Wrong> {
     const RESERVED: &str = "reservedSystemCPUs";
     let set = text(config, RESERVED).unwrap_or_default();
     if !set.is_empty() && !is_set(set) {
-        let fault = Fault::new("is no set of processors").hint("for example 0-3,8");
+        let fault = Fault::new("is not a valid CPU set").hint("use a CPU list such as 0-3,8");
         return Some((RESERVED, None, fault));
     }
     let kept = |field: &str| {
@@ -213,7 +216,7 @@ fn processors(config: &Map<String, Value>, by_flags: bool) -> Option<Wrong> {
     let kept = by_flags || !set.is_empty() || kept("systemReserved") || kept("kubeReserved");
     let field = "cpuManagerPolicy";
     (text(config, field) == Some("static") && !kept).then(|| {
-        let fault = Fault::new("needs processors that no pod gets for itself");
+        let fault = Fault::new("the static CPU manager policy requires reserved CPUs");
         (field, None, fault.hint("add kubeReserved: {cpu: 200m}"))
     })
 }
@@ -225,8 +228,8 @@ fn thresholds(config: &Map<String, Value>) -> Option<Wrong> {
     let (low, high) = (percent(LOW, 80)?, percent(HIGH, 85)?);
     let field = if config.contains_key(LOW) { LOW } else { HIGH };
     (low >= high).then(|| {
-        let fault = Fault::new("leaves nothing between the two thresholds of the images' disk");
-        let hint = "the low one is 80, the high one 85 where nothing is said";
+        let fault = Fault::new("the low image garbage collection threshold must be less than the high threshold");
+        let hint = "the defaults are 80 for the low threshold and 85 for the high threshold";
         (field, None, fault.hint(hint))
     })
 }
@@ -236,7 +239,7 @@ fn is_part(text: &str) -> bool {
     number.is_some_and(|part: f64| (0.0..=100.0).contains(&part))
 }
 
-/// As Kubernetes writes amounts.
+/// Whether `text` is a Kubernetes resource quantity, such as `500Mi`.
 fn is_quantity(text: &str) -> bool {
     const UNITS: [&str; 16] = [
         "", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei",
@@ -248,7 +251,7 @@ fn is_quantity(text: &str) -> bool {
     number.parse::<f64>().is_ok() && (UNITS.contains(&unit) || matches!(exponent, Some(Ok(_))))
 }
 
-/// `0-3,8`.
+/// Whether `text` is a CPU set, such as `0-3,8`.
 fn is_set(text: &str) -> bool {
     let number = |text: &str| text.parse::<u16>().ok();
     text.split(',').all(|part| match part.split_once('-') {

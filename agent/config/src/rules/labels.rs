@@ -1,11 +1,11 @@
-//! The syntax Kubernetes gives labels and taints.
+//! Checks the Kubernetes syntax of label and taint keys and values.
 
 use crate::problem::Fault;
 use crate::types::{Role, WORKER_ROLE, check_subdomain};
 
-/// `[prefix/]name`.
+/// Checks a label or taint key, which has the form `[prefix/]name`.
 pub(super) fn key(key: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write name or domain/name, for example example.com/disk";
+    const SHAPE: &str = "write the key as name or domain/name, for example example.com/disk";
     let (prefix, name) = match key.split_once('/') {
         Some((prefix, name)) => (Some(prefix), name),
         None => (None, key),
@@ -13,27 +13,27 @@ pub(super) fn key(key: &str) -> Result<(), Fault> {
     if let Some(prefix) = prefix
         && let Err(fault) = check_subdomain(prefix)
     {
-        let message = format!("has a prefix that {}", fault.message);
+        let message = format!("the key's domain prefix is invalid: {}", fault.message);
         return Err(Fault::new(message).hint(SHAPE));
     }
     if name.is_empty() || !is_word(name) {
-        let message = "has a name that is not 1 to 63 letters, digits, -, _ and .";
+        let message = "the key's name must be 1 to 63 letters, digits, -, _ and ., starting and ending with a letter or digit";
         return Err(Fault::new(message).hint(SHAPE));
     }
     Ok(())
 }
 
-/// Empty, or like a name.
+/// Checks a label or taint value, which is empty or has the same syntax as a key's name.
 pub(super) fn value(value: &str) -> Result<(), Fault> {
     if value.is_empty() || is_word(value) {
         return Ok(());
     }
-    let message = "is not a label value";
+    let message = "is not a valid label value";
     Err(Fault::new(message)
-        .hint("at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit"))
+        .hint("use at most 63 letters, digits, -, _ and ., starting and ending with a letter or digit"))
 }
 
-/// Whether Kubernetes takes this as a label's value.
+/// Whether `text` is a valid Kubernetes label value.
 #[must_use]
 pub fn is_label_value(text: &str) -> bool {
     value(text).is_ok()
@@ -48,8 +48,9 @@ fn is_word(text: &str) -> bool {
         && edge(text.bytes().last())
 }
 
-/// Which labels a node may have by its config: below kubernetes.io and k8s.io only what a kubelet may put there itself,
-/// and roles that a control plane can answer for.
+/// Checks that a config may set this node label. Under `kubernetes.io` and `k8s.io`, it may set
+/// only the labels that kubelet is allowed to set, and the role labels that a control plane's agent
+/// applies.
 pub(super) fn may_be_asked_for(key: &str, role: Role) -> Result<(), Fault> {
     let Some((prefix, name)) = key.split_once('/') else {
         return Ok(());
@@ -61,27 +62,28 @@ pub(super) fn may_be_asked_for(key: &str, role: Role) -> Result<(), Fault> {
                 .is_some_and(|rest| rest.ends_with('.'))
     };
     if prefix == "node-role.kubernetes.io" {
-        let refused = "is a role, which a node may not give itself";
+        let refused = "a node may not assign this role label to itself";
         return match name {
             "control-plane" | "master" => {
-                Err(Fault::new(refused).hint("the agent labels control plane machines"))
+                Err(Fault::new(refused).hint("the agent labels control plane machines automatically"))
             }
-            // A control plane's agent may label any node: its own as the config says, and workers as what they are.
+            // A control plane's agent can label any node. It applies the roles in its own config,
+            // and the worker role to workers.
             _ if role.is_control_plane() || key == WORKER_ROLE => Ok(()),
             _ => Err(Fault::new(refused).hint(format!(
-                "once it has joined: kubectl label node NAME {key}=; of itself a worker may say {WORKER_ROLE} alone"
+                "after the node has joined, run kubectl label node NAME {key}=; the only role label that a worker's config may set is {WORKER_ROLE}"
             ))),
         };
     }
     match key {
         "kubernetes.io/hostname" => {
-            return Err(Fault::new("is set by the kubelet").hint("use machine.hostname"));
+            return Err(Fault::new("kubelet sets this label, so the config cannot").hint("use machine.hostname"));
         }
         "kubernetes.io/os"
         | "kubernetes.io/arch"
         | "beta.kubernetes.io/os"
         | "beta.kubernetes.io/arch" => {
-            return Err(Fault::new("is set by the kubelet").hint("remove it"));
+            return Err(Fault::new("kubelet sets this label, so the config cannot").hint("remove the label"));
         }
         "beta.kubernetes.io/instance-type"
         | "topology.kubernetes.io/region"
@@ -95,8 +97,8 @@ pub(super) fn may_be_asked_for(key: &str, role: Role) -> Result<(), Fault> {
     }
     if below("kubernetes.io") || below("k8s.io") {
         return Err(
-            Fault::new("is below a domain where a node may not label itself")
-                .hint("use node.kubernetes.io/ or a domain of your own"),
+            Fault::new("a node may not set its own labels under kubernetes.io or k8s.io")
+                .hint("use the prefix node.kubernetes.io/ or your own domain"),
         );
     }
     Ok(())

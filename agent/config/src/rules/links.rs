@@ -1,4 +1,4 @@
-//! Which interface is meant, and those that the machine makes: bonds, VLANs and bridges.
+//! Validates interface selectors and virtual interfaces: bonds, VLANs, bridges and VRFs.
 
 use super::network::covers;
 use crate::document::{InterfaceSection, MemberSection};
@@ -7,45 +7,45 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{Bond, BondMode, Interface, InterfaceSelector, Made};
 
-/// What a card carries unless it is told otherwise.
+/// The MTU of a NIC whose config sets none.
 const MTU: u32 = 1500;
 
-/// By name, hardware address or driver, whichever is given.
+/// Validates an interface selector, which must set exactly one of name, MAC address and driver.
 pub(super) fn selector(
     chosen: [&Option<String>; 3],
     at: &Path,
     report: &mut Report<'_>,
 ) -> Option<InterfaceSelector> {
-    const ONE: &str = "write exactly one of name, hardwareAddress and driver";
+    const ONE: &str = "set exactly one of name, hardwareAddress and driver";
     match chosen.iter().filter(|choice| choice.is_some()).count() {
         1 => {}
-        // One of them may be there, but broken.
+        // A selector may be present but invalid, which is already reported.
         _ if !report.whole(at) => return None,
         0 => {
-            report.value(at, Fault::new("does not say which interface").hint(ONE));
+            report.value(at, Fault::new("does not select an interface").hint(ONE));
             return None;
         }
         _ => {
             report.value(
                 at,
-                Fault::new("says in several ways which interface").hint(ONE),
+                Fault::new("has more than one interface selector").hint(ONE),
             );
             return None;
         }
     }
     let [name, address, driver] = chosen;
     if let Some(name) = name {
-        // The kernel's limit is 15 bytes; systemd matches by pattern.
+        // The kernel limits names to 15 bytes. systemd treats the name as a glob pattern.
         let allowed = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | ':' | '"' | '\\' | '!');
         if name.is_empty()
             || name.len() > 15
             || !name.chars().all(allowed)
             || matches!(name.as_str(), "lo" | "." | ".." | "all" | "default")
         {
-            let fault = Fault::new("is not the name of an interface");
+            let fault = Fault::new("is not a valid interface name");
             report.value(
                 &at.key("name"),
-                fault.hint("1 to 15 characters, for example eth0"),
+                fault.hint("use 1 to 15 characters, for example eth0"),
             );
         }
         return Some(InterfaceSelector::Name(name.clone()));
@@ -54,18 +54,18 @@ pub(super) fn selector(
         let octet = |part: &str| part.len() == 2 && part.bytes().all(|b| b.is_ascii_hexdigit());
         let parts = address.split(':').collect::<Vec<_>>();
         if parts.len() != 6 || !parts.iter().all(|part| octet(part)) {
-            let fault = Fault::new("is not a hardware address");
+            let fault = Fault::new("is not a valid MAC address");
             report.value(
                 &at.key("hardwareAddress"),
-                fault.hint("write it like 52:54:00:12:34:56"),
+                fault.hint("write the address like 52:54:00:12:34:56"),
             );
         } else if address == "00:00:00:00:00:00"
             || u8::from_str_radix(parts[0], 16).is_ok_and(|first| first & 1 == 1)
         {
-            let fault = Fault::new("is no machine's: it is zero, or of a group");
+            let fault = Fault::new("must not be an all-zero or multicast MAC address");
             report.value(
                 &at.key("hardwareAddress"),
-                fault.hint("a card's own, as ip link shows it"),
+                fault.hint("use the NIC's own address, as ip link shows it"),
             );
         }
         return Some(InterfaceSelector::HardwareAddress(
@@ -75,13 +75,14 @@ pub(super) fn selector(
     let driver = driver.as_ref()?;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     if driver.is_empty() || driver.len() > 64 || !driver.bytes().all(allowed) {
-        let fault = Fault::new("is not the name of a driver");
-        report.value(&at.key("driver"), fault.hint("for example virtio_net"));
+        let fault = Fault::new("is not a valid driver name");
+        report.value(&at.key("driver"), fault.hint("use a kernel driver such as virtio_net"));
     }
     Some(InterfaceSelector::Driver(driver.clone()))
 }
 
-/// What an interface is made of, if the machine makes it.
+/// Validates an entry's `bond`, `vlan`, `bridge` or `vrf` settings. Returns `None` for a physical
+/// interface.
 pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_>) -> Option<Made> {
     let InterfaceSection {
         name,
@@ -103,8 +104,8 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
         return None;
     }
     if ways > 1 {
-        let fault = Fault::new("is made in several ways");
-        report.value(at, fault.hint("write one of bond, vlan, bridge and vrf"));
+        let fault = Fault::new("has more than one virtual interface type");
+        report.value(at, fault.hint("set only one of bond, vlan, bridge and vrf"));
         return None;
     }
     let plain = |name: &String| {
@@ -112,15 +113,15 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
         name.bytes().all(allowed)
     };
     if !name.as_ref().is_some_and(plain) && report.whole(at) {
-        let fault = Fault::new("is made by the machine, and has no name for it");
+        let fault = Fault::new("a virtual interface needs a valid name");
         report.value(
             at,
-            fault.hint("write name: with letters, digits, - _ and . alone"),
+            fault.hint("set name, using only letters, digits, -, _ and ."),
         );
     }
     if let Some(bond) = bond {
         let at = at.key("bond");
-        // The kernel knows them in these alone.
+        // The kernel supports these options only in some bond modes.
         let lacp = bond.mode == BondMode::Lacp;
         let hashes = lacp || matches!(bond.mode, BondMode::BalanceXor | BondMode::BalanceTlb);
         for (key, said) in [
@@ -131,8 +132,8 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
             ),
         ] {
             if said {
-                let fault = Fault::new(format!("means nothing in mode {}", bond.mode));
-                report.value(&at.key(key), fault.hint("leave it out, or choose 802.3ad"));
+                let fault = Fault::new(format!("has no effect in bond mode {}", bond.mode));
+                report.value(&at.key(key), fault.hint("remove the field, or use mode 802.3ad"));
             }
         }
         return Some(Made::Bond(Bond {
@@ -143,7 +144,7 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
         }));
     }
     if let Some(bridge) = bridge {
-        // One without any is for what comes later, as virtual machines.
+        // A bridge may have no ports, for example if virtual machines attach to it later.
         let listed = bridge.interfaces.iter().enumerate();
         let at = at.key("bridge").key("interfaces");
         let all = listed.filter_map(|(index, one)| member(one, &at.index(index), report));
@@ -159,8 +160,8 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
     }
     let vlan = vlan.as_ref()?;
     if !(1..=4094).contains(&vlan.id) {
-        let fault = Fault::new(format!("{} is no VLAN's number", vlan.id));
-        report.value(&at.key("vlan").key("id"), fault.hint("1 to 4094"));
+        let fault = Fault::new(format!("{} is not a valid VLAN ID", vlan.id));
+        report.value(&at.key("vlan").key("id"), fault.hint("use an ID from 1 to 4094"));
     }
     let link = if vlan.link.contains(':') {
         InterfaceSelector::HardwareAddress(vlan.link.to_ascii_lowercase())
@@ -170,15 +171,16 @@ pub(super) fn made(section: &InterfaceSection, at: &Path, report: &mut Report<'_
     Some(Made::Vlan { id: vlan.id, link })
 }
 
-/// The kernel's own tables are local, main and default.
+/// Rejects routing table 0 and the kernel's reserved tables: default, main and local (253 to 255).
 pub(super) fn table(table: u32, at: &Path, report: &mut Report<'_>) {
     if table == 0 || (253..=255).contains(&table) {
-        let fault = Fault::new(format!("{table} is a routing table of the kernel's own"));
-        report.value(&at.key("table"), fault.hint("for example 100"));
+        let fault = Fault::new(format!("routing table {table} is reserved by the kernel"));
+        report.value(&at.key("table"), fault.hint("use another table, such as 100"));
     }
 }
 
-/// A name that no card has and that nothing makes leaves the machine without its network.
+/// Rejects a name such as `bond0` or `eth0.100` if the entry does not create that interface. The
+/// machine would have no network.
 fn nobodys(name: Option<&str>, at: &Path, report: &mut Report<'_>) {
     let Some(name) = name.filter(|name| !name.contains(['*', '?'])) else {
         return;
@@ -201,15 +203,15 @@ fn nobodys(name: Option<&str>, at: &Path, report: &mut Report<'_>) {
         None if numbered("vlan") => "add vlan: with its id and its link".to_owned(),
         None => return,
     };
-    let fault = Fault::new("is no card's name, and nothing makes it");
+    let fault = Fault::new("looks like a virtual interface, but the entry does not create one");
     report.later(&at.key("name"), fault.hint(hint));
 }
 
 fn members(listed: &[MemberSection], at: &Path, report: &mut Report<'_>) -> Vec<InterfaceSelector> {
     let at = at.key("interfaces");
     if listed.is_empty() {
-        let fault = Fault::new("has no cards");
-        report.value(&at, fault.hint("list them: - name: eth0"));
+        let fault = Fault::new("must list at least one interface");
+        report.value(&at, fault.hint("list the interfaces, for example - name: eth0"));
     }
     let listed = listed.iter().enumerate();
     let all = listed.filter_map(|(index, one)| member(one, &at.index(index), report));
@@ -225,7 +227,8 @@ fn member(
     selector(chosen, at, report)
 }
 
-/// What is right only if the others are as well: who carries whom.
+/// Validates the relationships between interfaces: VLAN parents, membership in bonds, bridges and
+/// VRFs, and cycles.
 pub(super) fn together(all: &[Interface], places: &[Path], report: &mut Report<'_>) {
     let (mut taken, mut vlans) = (Vec::new(), Vec::new());
     for (interface, at) in all.iter().zip(places) {
@@ -240,8 +243,8 @@ pub(super) fn together(all: &[Interface], places: &[Path], report: &mut Report<'
             Some(Made::Bridge(_) | Made::Vlan { .. } | Made::Vrf { .. })
         );
         if silent && !carries && !bare && report.whole(at) {
-            let fault = Fault::new("has neither dhcp nor addresses");
-            report.value(at, fault.hint("write dhcp: true, or list addresses"));
+            let fault = Fault::new("the interface has neither dhcp nor addresses");
+            report.value(at, fault.hint("set dhcp: true, or list addresses"));
         }
         let Some(made) = &interface.made else {
             continue;
@@ -249,7 +252,7 @@ pub(super) fn together(all: &[Interface], places: &[Path], report: &mut Report<'
         if let Made::Vlan { id, link } = made {
             carried(interface, link, all, at, report);
             if vlans.contains(&(id, link)) {
-                let fault = Fault::new("is made twice").hint("one entry for each VLAN of a link");
+                let fault = Fault::new("another entry creates the same VLAN").hint("use one entry for each VLAN ID on a parent interface");
                 report.value(&at.key("vlan"), fault);
             }
             vlans.push((id, link));
@@ -262,13 +265,13 @@ pub(super) fn together(all: &[Interface], places: &[Path], report: &mut Report<'
             }
         }
         if circles(interface, all) {
-            let fault = Fault::new("is made of itself").hint("follow its vlan.link and interfaces");
+            let fault = Fault::new("the interface depends on itself").hint("remove the cycle in vlan.link and interfaces");
             report.value(at, fault);
         }
     }
 }
 
-/// A VLAN needs one interface below it, which carries packets as large as its own.
+/// Checks that a VLAN has exactly one parent interface, whose MTU is at least the VLAN's.
 fn carried(
     vlan: &Interface,
     link: &InterfaceSelector,
@@ -280,19 +283,19 @@ fn carried(
     let carrier = all.iter().find(|other| other.selector == *link);
     let most = carrier.and_then(|carrier| carrier.mtu).unwrap_or(MTU);
     if matches!(link, InterfaceSelector::Name(name) if name.contains(['*', '?'])) {
-        let fault = Fault::new("may be several interfaces");
-        report.value(&below, fault.hint("name one"));
+        let fault = Fault::new("the VLAN's parent must not contain wildcards");
+        report.value(&below, fault.hint("name exactly one interface"));
     } else if carrier.is_none() && report.whole(at) {
-        let fault = Fault::new("is no other entry of interfaces");
-        let hint = "add one with this name or hardwareAddress";
+        let fault = Fault::new("the VLAN's parent is not an entry in interfaces");
+        let hint = "add an entry with this name or hardwareAddress";
         report.value(&below, fault.hint(hint));
     } else if vlan.mtu.is_some_and(|mtu| mtu > most) {
-        let fault = Fault::new(format!("is more than what carries it has ({most})"));
-        report.value(&at.key("mtu"), fault.hint("give that one a larger mtu too"));
+        let fault = Fault::new(format!("exceeds the parent interface's MTU of {most}"));
+        report.value(&at.key("mtu"), fault.hint("raise the parent interface's mtu too"));
     }
 }
 
-/// Why an interface cannot be put into a bond or bridge, if it cannot.
+/// Returns an error if the interface cannot be a member of a bond, bridge or VRF.
 fn misplaced(
     member: &InterfaceSelector,
     all: &[Interface],
@@ -300,8 +303,8 @@ fn misplaced(
     domain: bool,
 ) -> Option<Fault> {
     if taken.contains(&member) {
-        let fault = Fault::new("has an interface that is in another one already");
-        return Some(fault.hint("an interface is in one"));
+        let fault = Fault::new("a member interface already belongs to another bond, bridge or VRF");
+        return Some(fault.hint("add each interface to only one bond, bridge or VRF"));
     }
     let same = |other: &&Interface| match other.made {
         Some(_) => other.selector == *member,
@@ -309,24 +312,24 @@ fn misplaced(
     };
     let own = all.iter().find(same);
     if domain {
-        let fault = || Fault::new("has an interface that no other entry chooses");
+        let fault = || Fault::new("a member of the VRF has no entry in interfaces");
         return match own {
             Some(_) => None,
-            None => Some(fault().hint("add an entry with its addresses")),
+            None => Some(fault().hint("add an entry for the member, with its addresses")),
         };
     }
     let own = own?;
     if own.made.is_none() {
-        let fault = Fault::new("has an interface with an entry of its own");
-        return Some(fault.hint("leave that entry out: what it says belongs here"));
+        let fault = Fault::new("a member NIC also has its own entry in interfaces");
+        return Some(fault.hint("remove the NIC's entry, and move its settings to this entry"));
     }
     (own.dhcp || !own.addresses.is_empty()).then(|| {
-        Fault::new("has an interface with addresses of its own")
-            .hint("addresses belong to the uppermost")
+        Fault::new("a member interface has its own addresses or uses DHCP")
+            .hint("configure addresses on the top-level interface only")
     })
 }
 
-/// Whether the way down from an interface comes back to it.
+/// Whether an interface depends on itself through VLAN parents or members.
 fn circles(from: &Interface, all: &[Interface]) -> bool {
     let mut ahead = vec![from];
     let mut seen = Vec::new();

@@ -1,11 +1,12 @@
-//! Manifests written inside a config.
+//! Validates the inline Kubernetes manifests in a config.
 
 use crate::path::Path;
 use crate::problem::Fault;
 use crate::report::Report;
 use crate::yaml::{self, Node};
 
-/// Judges inline manifests. What they say beyond naming an object is the API server's business.
+/// Checks that each manifest is valid YAML and that each object has `apiVersion`, `kind` and a
+/// name. The API server validates the rest.
 pub(super) fn judge(manifests: &[String], at: &Path, report: &mut Report<'_>) {
     for (index, manifest) in manifests.iter().enumerate() {
         let at = at.index(index);
@@ -22,7 +23,7 @@ fn faults(manifest: &str) -> Vec<Fault> {
     let mut problems = Vec::new();
     let objects = yaml::parse(manifest, &mut problems);
     if let Some(problem) = problems.into_iter().next() {
-        let message = format!("line {} of the manifest {}", problem.line, problem.message);
+        let message = format!("line {} of the manifest: {}", problem.line, problem.message);
         return vec![Fault {
             message,
             hint: problem.hint,
@@ -34,7 +35,7 @@ fn faults(manifest: &str) -> Vec<Fault> {
         .filter(|object| !object.is_nothing())
         .collect();
     if objects.is_empty() {
-        return vec![Fault::new("holds no object").hint("write the manifest's YAML, after \"|\"")];
+        return vec![Fault::new("the manifest contains no objects").hint("write the manifest's YAML as a block after \"|\"")];
     }
     if let [one] = objects.as_slice()
         && let Some(text) = one.text()
@@ -47,7 +48,8 @@ fn faults(manifest: &str) -> Vec<Fault> {
         .collect()
 }
 
-/// Many tools take where a manifest is; a machine fetches none.
+/// Returns the error for a string in place of a manifest. Many tools accept a URL or file name
+/// here, but machines never fetch manifests.
 fn no_manifest(text: &str) -> Fault {
     let ends = [".yaml", ".yml", ".json"]
         .iter()
@@ -55,12 +57,12 @@ fn no_manifest(text: &str) -> Fault {
     let what = if text.contains("://") {
         "is a URL, not a manifest"
     } else if ends {
-        "is a file's name, not a manifest"
+        "is a file name, not a manifest"
     } else {
-        "is text, not a manifest"
+        "is plain text, not a manifest"
     };
     Fault::new(what)
-        .hint("write the manifest's text here, after |; machinectl gen config --manifest FILE does")
+        .hint("write the manifest's YAML as a block after |, or embed a file with machinectl gen config --manifest FILE")
 }
 
 fn nameless(object: &Node) -> Result<(), Fault> {
@@ -87,7 +89,7 @@ fn nameless(object: &Node) -> Result<(), Fault> {
     .hint("every object needs apiVersion, kind and metadata.name"))
 }
 
-/// Whether a manifest brings the Service that pods ask for names.
+/// Whether a manifest defines the cluster DNS Service, `kube-system/kube-dns`.
 pub(super) fn brings_dns(manifest: &str) -> bool {
     let objects = yaml::parse(manifest, &mut Vec::new());
     objects.iter().any(|object| {
@@ -102,7 +104,7 @@ pub(super) fn brings_dns(manifest: &str) -> bool {
     })
 }
 
-/// Whether a manifest holds a Secret, so that it must not be shown.
+/// Whether a manifest contains a Secret, so that it must be redacted.
 pub(crate) fn holds_secret(manifest: &str) -> bool {
     let objects = yaml::parse(manifest, &mut Vec::new());
     objects

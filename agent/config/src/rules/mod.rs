@@ -1,4 +1,5 @@
-//! What a document of the right shape must also say to be valid.
+//! Semantic validation: the rules that a document must satisfy after it has passed the schema
+//! check.
 
 mod apis;
 mod args;
@@ -66,20 +67,20 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{ComponentSource, Hardware, Hostname, KubernetesVersion, Role};
 
-/// Which role a document names, unless that is what is wrong with it.
+/// Returns the machine's role, or `None` if that field is invalid.
 pub(crate) fn role(document: &MachineDocument, report: &Report<'_>) -> Option<Role> {
     let path = Path::root().key("machine").key("role");
     report.sound(&path).then_some(document.machine.role)
 }
 
-/// Which name a document gives the machine, unless that is what is wrong with it.
+/// Returns the machine's hostname, or `None` if that field is invalid.
 pub(crate) fn hostname(document: &MachineDocument, report: &Report<'_>) -> Option<String> {
     let path = Path::root().key("machine").key("hostname");
     let name = &document.machine.hostname;
     report.sound(&path).then(|| name.clone())
 }
 
-/// Whether a document says that etcd is outside the cluster, unless that is what is wrong with it.
+/// Returns whether the config uses an external etcd, or `None` if that field is invalid.
 pub(crate) fn external_etcd(document: &MachineDocument, report: &Report<'_>) -> Option<bool> {
     let path = Path::root().key("cluster").key("etcd").key("external");
     report
@@ -87,7 +88,7 @@ pub(crate) fn external_etcd(document: &MachineDocument, report: &Report<'_>) -> 
         .then_some(document.cluster.etcd.external.is_some())
 }
 
-/// Whether a machine of this document sends copies of etcd's data to storage that wants to know who it is.
+/// Whether the machine uploads etcd backups to S3, and therefore needs S3 credentials.
 pub(crate) fn sends_backups(document: &MachineDocument) -> bool {
     let etcd = &document.cluster.etcd;
     let has_member = match document.machine.role {
@@ -102,7 +103,8 @@ pub(crate) fn sends_backups(document: &MachineDocument) -> bool {
             .is_some_and(|backup| backup.s3.is_some())
 }
 
-/// Judges everything, reports all that is wrong, and gives the valid form if nothing was.
+/// Validates a whole `MachineConfig` document and reports all problems. The result is usable only
+/// if no problem was reported.
 pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Option<MachineConfig> {
     let MachineDocument {
         machine, cluster, ..
@@ -175,8 +177,8 @@ pub(crate) fn machine(document: MachineDocument, report: &mut Report<'_>) -> Opt
     embedded::judge(&kubelet, &cluster, report);
     if let (Some(version), Some(ComponentSource::Registry(_))) = (minor, &cluster.component_source)
     {
-        let fault = Fault::new("names no patch, and a registry has an image for each");
-        report.later(&version_at, fault.hint(format!("write it like {version}")));
+        let fault = Fault::new("must include the patch version if the images come from a registry");
+        report.later(&version_at, fault.hint(format!("use a full version such as {version}")));
     }
     program_files::drop_anonymous(&mut cluster.api_server.extra_args, version);
 

@@ -1,4 +1,4 @@
-//! Interfaces, addresses and routes.
+//! Validates the `machine.network` section: interfaces, addresses and routes.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -25,21 +25,21 @@ pub(super) fn judge(section: NetworkSection, at: &Path, report: &mut Report<'_>)
         let interface = interface(section, &at, report);
         let Some(interface) = interface else { continue };
         if !selectors.insert(interface.selector.clone()) {
-            let fault = Fault::new("chooses an interface that an entry above chooses");
-            report.value(&at, fault.hint("put all of one interface into one entry"));
+            let fault = Fault::new("an earlier entry selects the same interface");
+            report.value(&at, fault.hint("put all settings of an interface in one entry"));
         }
         let earlier = interfaces.iter().map(|i: &Interface| &i.selector);
         if let Some(pattern) = earlier
             .into_iter()
             .find_map(|e| covers(e, &interface.selector))
         {
-            let fault = Fault::new(format!("is never used: {pattern} above takes it already"));
-            report.value(&at, fault.hint(format!("put it above {pattern}")));
+            let fault = Fault::new(format!("is never used, because the earlier pattern {pattern} already matches this interface"));
+            report.value(&at, fault.hint(format!("move this entry above {pattern}")));
         }
         for (index, address) in interface.addresses.iter().enumerate() {
             if !taken.insert(address.addr()) {
                 let at = at.key("addresses").index(index);
-                report.value(&at, Fault::new("is given twice").hint("remove one of them"));
+                report.value(&at, Fault::new("the address is assigned twice").hint("remove the duplicate"));
             }
         }
         interfaces.push(interface);
@@ -50,10 +50,10 @@ pub(super) fn judge(section: NetworkSection, at: &Path, report: &mut Report<'_>)
         let named = !server.starts_with("*.") && server.parse::<San>().is_ok();
         let named = named && !server.parse().is_ok_and(nobodys);
         if !named {
-            let fault = Fault::new("is neither a DNS name nor an address");
+            let fault = Fault::new("is not a valid DNS name or IP address");
             report.value(
                 &at.key("timeServers").index(index),
-                fault.hint("for example pool.example"),
+                fault.hint("use an NTP server such as pool.example"),
             );
         }
     }
@@ -74,7 +74,8 @@ pub(super) fn judge(section: NetworkSection, at: &Path, report: &mut Report<'_>)
     }
 }
 
-/// The earlier pattern, if it leaves nothing to the later name: the first that matches is taken.
+/// Returns the earlier name pattern if it also matches the later name. The first matching entry
+/// wins, so the later entry would be unused.
 pub(super) fn covers<'a>(
     earlier: &'a InterfaceSelector,
     later: &InterfaceSelector,
@@ -92,27 +93,28 @@ fn interface(section: InterfaceSection, at: &Path, report: &mut Report<'_>) -> O
     let made = links::made(&section, at, report);
     let options = &section.dhcp_options;
     if !section.dhcp && (!options.ipv6 || options.route_metric.is_some()) {
-        let fault = Fault::new("means nothing without dhcp");
+        let fault = Fault::new("has no effect unless dhcp is on");
         report.value(
             &at.key("dhcpOptions"),
-            fault.hint("add dhcp: true, or leave it out"),
+            fault.hint("add dhcp: true, or remove dhcpOptions"),
         );
     }
     if let Some(mtu) = section.mtu {
-        // DHCP asks for both families.
+        // DHCP also configures IPv6, unless `dhcpOptions.ipv6` is off.
         let asks = section.dhcp && section.dhcp_options.ipv6;
         let ipv6 = asks || addresses.iter().any(|address| address.addr().is_ipv6());
         let least = if ipv6 { 1280 } else { 576 };
         if !(least..=65535).contains(&mtu) {
             let why = if ipv6 { " for IPv6" } else { "" };
-            let fault = Fault::new(format!("{mtu} is no usable MTU{why}"));
+            let fault = Fault::new(format!("{mtu} is not a valid MTU{why}"));
             report.value(
                 &at.key("mtu"),
-                fault.hint(format!("{least} to 65535, usually 1500")),
+                fault.hint(format!("use an MTU from {least} to 65535, usually 1500")),
             );
         }
     }
-    // Who rents a machine is often given one address and a gateway outside of its network, on the link by a route.
+    // Rented servers often have a single address and a gateway outside its subnet, which an on-link
+    // route makes reachable.
     let on_link = section.routes.iter().filter(|route| route.via.is_none());
     let on_link = on_link.filter_map(|route| parse_range(&route.to).ok());
     let on_link = on_link.filter(|range| range.prefix_len() > 0);
@@ -151,16 +153,16 @@ fn routing_rule(
     report: &mut Report<'_>,
 ) -> Option<RoutingRule> {
     links::table(section.table, at, report);
-    // One that is broken has been reported.
+    // An invalid range is reported when it is parsed.
     let mut side = |key: &str, text: &Option<String>| match text {
         Some(text) => range(text, &at.key(key), report).map(Some),
         None => Some(None),
     };
     let (from, to) = (side("from", &section.from)?, side("to", &section.to)?);
     let fault = match (&from, &to) {
-        (None, None) => Fault::new("fits every packet").hint("say from, to or both"),
+        (None, None) => Fault::new("the routing rule would match every packet").hint("set from, to or both"),
         (Some(from), Some(to)) if from.addr().is_ipv4() != to.addr().is_ipv4() => {
-            Fault::new("has two families").hint("both IPv4, or both IPv6")
+            Fault::new("from and to have different address families").hint("use IPv4 for both, or IPv6 for both")
         }
         _ => {
             return Some(RoutingRule {
@@ -175,18 +177,18 @@ fn routing_rule(
     None
 }
 
-/// A DNS name that a person looks up.
+/// Checks that `text` is a DNS name, and not an IP address or a wildcard.
 fn name(text: &str, at: &Path, report: &mut Report<'_>) {
     let address = text.parse::<IpAddr>().is_ok();
     if address || text.starts_with("*.") || text.parse::<San>().is_err() {
-        let fault = Fault::new("is not a DNS name");
-        report.value(at, fault.hint("for example example.com"));
+        let fault = Fault::new("is not a valid DNS name");
+        report.value(at, fault.hint("use a name such as example.com"));
     }
 }
 
 fn line(host: &HostSection, at: &Path, report: &mut Report<'_>) -> Option<(IpAddr, Vec<String>)> {
     if host.names.is_empty() {
-        let fault = Fault::new("names nobody").hint("list at least one name");
+        let fault = Fault::new("the hosts entry has no names").hint("list at least one host name");
         report.value(&at.key("names"), fault);
     }
     for (index, text) in host.names.iter().enumerate() {
@@ -226,7 +228,7 @@ fn judge_route(
     };
     let Some(gateway) = via else {
         if to.prefix_len() == 0 && report.whole(at) {
-            let fault = Fault::new("is a default route without a gateway");
+            let fault = Fault::new("a default route needs a gateway");
             report.value(at, fault.hint("add via: with the gateway's address"));
         }
         return Some(route);
@@ -235,14 +237,14 @@ fn judge_route(
     let reachable = near.iter().any(|network| network.contains(&gateway));
     let own = addresses.iter().any(|address| address.addr() == gateway);
     let fault = if gateway.is_ipv4() != to.addr().is_ipv4() {
-        Fault::new("is of another family than the destination").hint("both IPv4, or both IPv6")
+        Fault::new("the gateway has a different address family than the destination").hint("use IPv4 for both, or IPv6 for both")
     } else if own {
-        Fault::new("is the machine's own address").hint("name the gateway's")
+        Fault::new("the gateway is the machine's own address").hint("use the router's address")
     } else if !dhcp && !reachable && !link_local && !section.on_link && report.whole(at) {
         Fault::new(format!(
-            "{gateway} cannot be reached through any of the addresses"
+            "the gateway {gateway} is not in any subnet of this interface"
         ))
-        .hint("name one in their networks; if it is on the link all the same: onLink: true")
+        .hint("use a gateway in one of the interface's subnets, or set onLink: true if it is directly on the link")
     } else {
         return Some(route);
     };
@@ -250,26 +252,26 @@ fn judge_route(
     None
 }
 
-/// Addresses with prefix length, such as `10.0.2.15/24`.
+/// Parses interface addresses with a prefix length, such as `10.0.2.15/24`.
 fn host_addresses(texts: &[String], at: &Path, report: &mut Report<'_>) -> Vec<IpNet> {
     const SHAPE: &str = "write the address with its prefix length, for example 10.0.2.15/24";
     let judge = |text: &str| -> Result<IpNet, Fault> {
         let net: IpNet = match text.parse() {
             Ok(net) => net,
             Err(_) if text.parse::<IpAddr>().is_ok() => {
-                return Err(Fault::new("has no prefix length").hint(SHAPE));
+                return Err(Fault::new("the address has no prefix length").hint(SHAPE));
             }
-            Err(_) => return Err(Fault::new("is not an address").hint(SHAPE)),
+            Err(_) => return Err(Fault::new("is not a valid IP address with a prefix length").hint(SHAPE)),
         };
         let ip = net.addr();
         if nobodys(ip) || ip.is_loopback() || net.prefix_len() == 0 {
-            return Err(Fault::new("cannot be an interface's address").hint(SHAPE));
+            return Err(Fault::new("cannot be assigned to an interface").hint(SHAPE));
         }
         // Point-to-point links of /31 and /32 (IPv6 /127, /128) have no network address.
         let host_bits = net.max_prefix_len() - net.prefix_len();
         let broadcast = net.broadcast() == ip && ip.is_ipv4();
         if host_bits > 1 && ip.is_ipv4() && (net.network() == ip || broadcast) {
-            return Err(Fault::new("is the address of the network, not of a machine").hint(SHAPE));
+            return Err(Fault::new("is the subnet's network or broadcast address, not a host address").hint(SHAPE));
         }
         Ok(net)
     };
@@ -277,21 +279,21 @@ fn host_addresses(texts: &[String], at: &Path, report: &mut Report<'_>) -> Vec<I
     for (index, text) in texts.iter().enumerate() {
         match judge(text) {
             Ok(net) => nets.push(net),
-            // Reported as broken, so that rules over several fields do not build on a gap.
+            // Mark the path invalid, so that cross-field rules do not run on an incomplete list.
             Err(fault) => report.wrong(&at.index(index), fault),
         }
     }
     nets
 }
 
-/// Ranges in canonical form, such as `10.0.2.0/24`.
+/// Parses a list of CIDR ranges such as `10.0.2.0/24`. Invalid entries are reported and omitted.
 pub(super) fn ranges(texts: &[String], at: &Path, report: &mut Report<'_>) -> Vec<IpNet> {
     let each = texts.iter().enumerate();
     each.filter_map(|(index, text)| range(text, &at.index(index), report))
         .collect()
 }
 
-/// One range, or its problem.
+/// Parses one CIDR range, and reports an error if it is invalid.
 pub(super) fn range(text: &str, at: &Path, report: &mut Report<'_>) -> Option<IpNet> {
     match parse_range(text) {
         Ok(range) => Some(range),
@@ -302,24 +304,25 @@ pub(super) fn range(text: &str, at: &Path, report: &mut Report<'_>) -> Option<Ip
     }
 }
 
-/// A range whose host bits are all zero: anything else is a slip of the pen.
+/// Parses a CIDR range. All host bits must be zero, because anything else is probably a typo.
 pub(super) fn parse_range(text: &str) -> Result<IpNet, Fault> {
-    const SHAPE: &str = "write a range such as 10.0.2.0/24 or fd00::/64";
-    // A range is read more generously than an address: 010 is ten here, eight elsewhere.
+    const SHAPE: &str = "use a CIDR range such as 10.0.2.0/24 or fd00::/64";
+    // The CIDR parser accepts leading zeros, which are ambiguous: 010 is 10 here, but 8 in other
+    // tools.
     let strict = text
         .split_once('/')
         .is_none_or(|(ip, _)| ip.parse::<IpAddr>().is_ok());
     let net: IpNet = match text.parse() {
         Ok(net) if strict => net,
-        Ok(_) => return Err(Fault::new("is not an address range").hint(SHAPE)),
+        Ok(_) => return Err(Fault::new("is not a valid CIDR range").hint(SHAPE)),
         Err(_) if text.parse::<IpAddr>().is_ok() => {
-            return Err(Fault::new("has no prefix length").hint(SHAPE));
+            return Err(Fault::new("the range has no prefix length").hint(SHAPE));
         }
-        Err(_) => return Err(Fault::new("is not an address range").hint(SHAPE)),
+        Err(_) => return Err(Fault::new("is not a valid CIDR range").hint(SHAPE)),
     };
     if net.trunc() != net {
-        let fault = Fault::new(format!("{net} has bits set beyond its prefix"));
-        return Err(fault.hint(format!("write {}", net.trunc())));
+        let fault = Fault::new(format!("the range {net} has host bits set"));
+        return Err(fault.hint(format!("write the range as {}", net.trunc())));
     }
     Ok(net)
 }
@@ -330,7 +333,7 @@ fn addresses(texts: &[String], at: &Path, report: &mut Report<'_>) -> Vec<IpAddr
         .collect()
 }
 
-/// An address that no machine has, or one written as what it is not.
+/// Whether no host can have this address: it is broadcast, unspecified, multicast or IPv4-mapped.
 fn nobodys(ip: IpAddr) -> bool {
     let other = match ip {
         IpAddr::V4(ip) => ip.is_broadcast(),
@@ -345,12 +348,12 @@ fn address(text: &str, at: &Path, report: &mut Report<'_>) -> Option<IpAddr> {
         Ok(_) => {
             report.wrong(
                 at,
-                Fault::new("is an address nobody has").hint("name a machine's"),
+                Fault::new("must not be a broadcast, unspecified, multicast or IPv4-mapped address").hint("use a host's unicast address"),
             );
             None
         }
         Err(_) => {
-            let hint = "without port or prefix length, for example 10.0.2.3";
+            let hint = "write the address without a port or prefix length, for example 10.0.2.3";
             report.wrong(at, Fault::new("is not an IP address").hint(hint));
             None
         }

@@ -1,5 +1,5 @@
-//! Configuration files of the control plane's programs, given as text in a config: checked before they are accepted, and
-//! found by the program where its argument names them.
+//! Validates the control plane configuration files that a config embeds as text, and adds the
+//! arguments that point the components at them.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,16 @@ use crate::types::{Arg, Component, HostVolume, KubernetesVersion, PROGRAM_FILES,
 use crate::write::Writer;
 use crate::yaml::{self, Body, Node};
 
-/// A file that has a field of its own.
+/// A component configuration file that has its own config field, such as `auditPolicy`.
 pub(super) struct Typed {
     program: Program,
     pub(super) field: &'static str,
-    /// The argument that names it.
+    /// The flag that passes the file's path to the component.
     flag: &'static str,
     kind: &'static str,
     group: &'static str,
-    /// Versions, each from one minor of Kubernetes on and up to another.
+    /// The file's API versions, newest first, as (version, first Kubernetes minor version with it,
+    /// first without it).
     versions: &'static [(&'static str, u16, u16)],
 }
 
@@ -85,10 +86,11 @@ pub(super) const SCHEDULER: Typed = Typed {
     ],
 };
 
-/// What the scheduler's own file has to say, for with one it asks nobody's flags.
+/// The settings that are merged into the scheduler's config file. With a config file, the scheduler
+/// ignores its kubeconfig flag.
 const SCHEDULERS_OWN: &str = "clientConnection: {kubeconfig: /etc/kubernetes/scheduler.conf}\n";
 
-/// Where the audit log goes, and how much of it is kept.
+/// The default arguments for the audit log's path and retention.
 const AUDIT_LOG: [(&str, &str); 4] = [
     ("audit-log-path", "/var/log/kubernetes/audit.log"),
     ("audit-log-maxage", "30"),
@@ -96,7 +98,8 @@ const AUDIT_LOG: [(&str, &str); 4] = [
     ("audit-log-maxsize", "100"),
 ];
 
-/// Puts files into a component that is judged otherwise.
+/// Validates a component's files and adds them to `component`, whose other settings are already
+/// validated.
 pub(super) fn judge(
     component: &mut Component,
     files: BTreeMap<String, String>,
@@ -111,10 +114,10 @@ pub(super) fn judge(
             report.key(&at, fault);
         } else if text.contains("PRIVATE KEY-----") {
             let fault =
-                Fault::new("holds a private key, which whoever may read the config would see");
+                Fault::new("must not contain a private key, because anyone who may read the config can see it");
             report.value(
                 &at,
-                fault.hint("keep it in a Secret, and have a pod of the cluster use it"),
+                fault.hint("store the key in a Kubernetes Secret, and use it from a pod in the cluster"),
             );
         }
         component.files.insert(name, text);
@@ -127,7 +130,7 @@ pub(super) fn judge(
         .position(taken)
         .filter(|_| wanted)
     {
-        let fault = Fault::new("is where the component finds its files");
+        let fault = Fault::new("this path is reserved for the component's files");
         let at = at.key("extraVolumes").index(index).key("mountPath");
         report.value(&at, fault.hint("choose another path"));
     }
@@ -141,8 +144,8 @@ pub(super) fn judge(
             .position(|arg| arg.name == one.flag)
         {
             let at = at.key("extraArgs").index(index).key("name");
-            let fault = Fault::new(format!("--{} is said by {}", one.flag, one.field));
-            report.value(&at, fault.hint("remove one of the two"));
+            let fault = Fault::new(format!("--{} conflicts with the field {}, which sets the same flag", one.flag, one.field));
+            report.value(&at, fault.hint("remove either the argument or the field"));
         }
         let text = match judged(one, &text, version) {
             Ok(text) => text,
@@ -168,8 +171,8 @@ pub(super) fn judge(
     }
 }
 
-/// What is answered without credentials where `anonymous-auth` is false: whether the API server is well, for kubelet and load
-/// balancers, and what the cluster is, for `kubeadm join`.
+/// The paths that stay open to anonymous requests with `anonymous-auth=false`: the health endpoints
+/// for kubelet and load balancers, and `cluster-info` for `kubeadm join`.
 const OPEN: [&str; 4] = [
     "/livez",
     "/readyz",
@@ -177,23 +180,26 @@ const OPEN: [&str; 4] = [
     "/api/v1/namespaces/kube-public/configmaps/cluster-info",
 ];
 
-/// The version, if nobody is to be answered without credentials and it has a way to say for what.
+/// Returns the Kubernetes version if `anonymous-auth=false` is set and that version can limit
+/// anonymous access to specific paths.
 fn shuts_out(args: &[Arg], version: Option<KubernetesVersion>) -> Option<KubernetesVersion> {
     let off = args.iter().rev().find(|arg| arg.name == args::ANONYMOUS);
     let off = off.is_some_and(|arg| arg.value.eq_ignore_ascii_case("false"));
     version.filter(|version| off && version.at_least(args::ANONYMOUS_BY_PATH))
 }
 
-/// Takes out what the authentication configuration says then, and an empty issuer, which does not go together with one. This is
-/// last: what is wrong with another argument is told by its place.
+/// Removes `anonymous-auth=false`, which the authentication configuration replaces, and the empty
+/// `oidc-*` flags, which conflict with that configuration. Call this last, because errors in other
+/// arguments are reported by index.
 pub(super) fn drop_anonymous(args: &mut Vec<Arg>, version: Option<KubernetesVersion>) {
     if shuts_out(args, version).is_some() {
         args.retain(|arg| arg.name != args::ANONYMOUS && !arg.name.starts_with("oidc-"));
     }
 }
 
-/// Takes the argument `anonymous-auth=false` as what is meant by it: the program would be ended for it. Gives the text of the
-/// authentication configuration, with that in it.
+/// Returns the text of the authentication configuration. With `anonymous-auth=false`, adds a
+/// section that allows anonymous access only to `ANONYMOUS_PATHS`, because the flag itself would
+/// fail kubelet's health probes.
 pub(super) fn without_anonymous(
     args: &[Arg],
     text: Option<String>,
@@ -207,10 +213,10 @@ pub(super) fn without_anonymous(
     let said = |arg: &Arg| arg.name.starts_with("oidc-") && !arg.value.is_empty();
     if let Some(index) = args.iter().position(said) {
         let at = at.key("extraArgs").index(index).key("name");
-        let fault = Fault::new("does not go together with anonymous-auth=false");
+        let fault = Fault::new("oidc-* flags cannot be combined with anonymous-auth=false");
         report.value(
             &at,
-            fault.hint("say the issuer in authenticationConfiguration"),
+            fault.hint("configure the OIDC issuer in authenticationConfiguration"),
         );
         return text;
     }
@@ -229,7 +235,7 @@ pub(super) fn without_anonymous(
     );
     let Some(text) = text else { return Some(own) };
     let mut roots = yaml::parse_resolved(&text, &mut Vec::new());
-    // What is no document is told where it is judged.
+    // If the text is not a single document, the file's validation reports that.
     let [root] = roots.as_mut_slice() else {
         return Some(text);
     };
@@ -248,7 +254,8 @@ fn arg(name: &str, value: &str) -> Arg {
     }
 }
 
-/// A policy alone logs nothing.
+/// Adds the default audit log arguments unless a destination is set. An audit policy alone logs
+/// nothing.
 fn logs(component: &mut Component) {
     let goes = |arg: &Arg| {
         matches!(
@@ -266,7 +273,8 @@ fn logs(component: &mut Component) {
     }
 }
 
-/// A log that the program writes among the machine's is there, and not in its container, which goes with each restart.
+/// Mounts the audit log's directory from the host if it is under `/var/log`, so that the log
+/// survives container restarts.
 fn keep_log(component: &mut Component) {
     let mut args = component.extra_args.iter().rev();
     let path = args.find(|arg| arg.name == "audit-log-path");
@@ -296,16 +304,16 @@ fn file_name(name: &str) -> Result<(), Fault> {
     {
         return Ok(());
     }
-    Err(Fault::new("is not a file's name")
-        .hint("letters, digits, dots and dashes, without a folder"))
+    Err(Fault::new("is not a valid file name")
+        .hint("use only letters, digits, dots and dashes, without a directory"))
 }
 
-/// The text as the program is to read it.
+/// Validates a configuration file, and returns the text to write for the component.
 fn judged(one: &Typed, text: &str, version: Option<KubernetesVersion>) -> Result<String, Fault> {
     let mut problems = Vec::new();
     let mut roots = yaml::parse_resolved(text, &mut problems);
     if let Some(problem) = problems.into_iter().next() {
-        let message = format!("line {} of it {}", problem.line, problem.message);
+        let message = format!("line {} of the embedded file: {}", problem.line, problem.message);
         let hint = problem.hint;
         return Err(Fault {
             hint,
@@ -315,14 +323,14 @@ fn judged(one: &Typed, text: &str, version: Option<KubernetesVersion>) -> Result
     roots.retain(|root| !root.is_nothing());
     let shape = || {
         let newest = one.versions.first().map_or("v1", |(name, ..)| name);
-        format!("apiVersion: {}/{newest}, kind: {}", one.group, one.kind)
+        format!("expected apiVersion: {}/{newest}, kind: {}", one.group, one.kind)
     };
     let (Some(mut root), true) = (roots.pop(), roots.is_empty()) else {
-        return Err(Fault::new("is not one document").hint(shape()));
+        return Err(Fault::new("must contain exactly one YAML document").hint(shape()));
     };
     if !matches!(root.body, Body::Map(_)) {
-        let fault = Fault::new("is not the text of a configuration");
-        return Err(fault.hint("write it here, after |; machinectl gen config --set-file does"));
+        let fault = Fault::new("must be the text of a configuration file");
+        return Err(fault.hint("write the file's YAML as a block after |, or embed it with machinectl gen config --set-file"));
     }
     let said = |key| root.get(key).and_then(Node::text).unwrap_or_default();
     let (api, kind) = (said("apiVersion"), said("kind"));
@@ -330,7 +338,7 @@ fn judged(one: &Typed, text: &str, version: Option<KubernetesVersion>) -> Result
         .strip_prefix(one.group)
         .and_then(|rest| rest.strip_prefix('/'));
     if kind != one.kind || known.is_none() {
-        return Err(Fault::new(format!("is no {}", one.kind)).hint(shape()));
+        return Err(Fault::new(format!("the document must be of kind {}, in that kind's API group", one.kind)).hint(shape()));
     }
     let found = one.versions.iter().find(|(name, ..)| Some(*name) == known);
     if let Some(version) = version {
@@ -340,11 +348,11 @@ fn judged(one: &Typed, text: &str, version: Option<KubernetesVersion>) -> Result
         if found.filter(knows).is_none() {
             let right = one.versions.iter().find(knows).map(|(name, ..)| *name);
             let fault = Fault::new(format!(
-                "is of {api}, which Kubernetes {version} does not know"
+                "uses {api}, which Kubernetes {version} does not support"
             ));
             return Err(match right {
-                Some(right) => fault.hint(format!("write apiVersion: {}/{right}", one.group)),
-                None => fault.hint("it needs a later version: remove it"),
+                Some(right) => fault.hint(format!("use apiVersion: {}/{right}", one.group)),
+                None => fault.hint("this file requires a newer Kubernetes version; remove the field"),
             });
         }
         args::knows(one.flag, one.program, version)?;
@@ -357,9 +365,9 @@ fn judged(one: &Typed, text: &str, version: Option<KubernetesVersion>) -> Result
         .and_then(|anonymous| anonymous.get("enabled"));
     if anonymous.and_then(Node::text) == Some("false") {
         let fault = Fault::new(
-            "shuts out kubelet, which asks for the API server's health without credentials",
+            "turns off anonymous access, which kubelet needs to probe the API server's health",
         );
-        return Err(fault.hint("anonymous: {enabled: true, conditions: [{path: /livez}, {path: /readyz}, {path: /healthz}]}"));
+        return Err(fault.hint("allow the health endpoints with anonymous: {enabled: true, conditions: [{path: /livez}, {path: /readyz}, {path: /healthz}]}"));
     }
     if one.field != SCHEDULER.field {
         return Ok(text.to_owned());
@@ -372,23 +380,24 @@ fn judged(one: &Typed, text: &str, version: Option<KubernetesVersion>) -> Result
     Ok(out.finish())
 }
 
-/// The API server does not start without a rule, nor with a level that it does not know.
+/// Checks an audit policy. The API server does not start if the policy has no rules or an unknown
+/// level.
 fn policy(root: &Node) -> Result<(), Fault> {
     const LEVELS: [&str; 4] = ["None", "Metadata", "Request", "RequestResponse"];
     let Some(Body::List(rules)) = root.get("rules").map(|rules| &rules.body) else {
-        return Err(Fault::new("has no rules").hint("rules: [{level: Metadata}] logs who did what"));
+        return Err(Fault::new("the audit policy has no rules").hint("add a rule; rules: [{level: Metadata}] logs who did what"));
     };
     if rules.is_empty() {
-        return Err(Fault::new("has no rules").hint("rules: [{level: Metadata}] logs who did what"));
+        return Err(Fault::new("the audit policy has no rules").hint("add a rule; rules: [{level: Metadata}] logs who did what"));
     }
     for rule in rules {
         let level = rule.get("level").and_then(Node::text).unwrap_or_default();
         if !LEVELS.contains(&level) {
             let fault = Fault::new(format!(
-                "the rule on line {} of it has no level",
+                "the rule on line {} of the audit policy has no valid level",
                 rule.place.line
             ));
-            return Err(fault.hint(format!("one of {}", LEVELS.join(", "))));
+            return Err(fault.hint(format!("use one of {}", LEVELS.join(", "))));
         }
     }
     Ok(())

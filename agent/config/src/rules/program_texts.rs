@@ -1,4 +1,5 @@
-//! What the API server would end over in the files that it is given: its own checks, as far as people run into them.
+//! Checks the API server's admission and authentication configurations for the common mistakes that
+//! would make it exit.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use crate::problem::Fault;
 use crate::types::PROGRAM_FILES;
 use crate::yaml::{self, Body, Node};
 
-/// Judges the text of one field. `files`: those that are beside it, by name.
+/// Checks the content of one configuration file. `files` has the component's other files, by name.
 pub(super) fn judge(
     one: &Typed,
     text: &str,
@@ -34,7 +35,8 @@ pub(super) fn judge(
     Ok(())
 }
 
-/// A name without a folder is looked for beside the file itself.
+/// Checks that an admission plugin's config file exists. A relative path is resolved against the
+/// admission configuration's directory.
 fn plugin_file(plugin: &Node, files: &BTreeMap<String, String>) -> Result<(), Fault> {
     let Some(path) = plugin.get("path").filter(|path| !path.is_nothing()) else {
         return Ok(());
@@ -49,16 +51,16 @@ fn plugin_file(plugin: &Node, files: &BTreeMap<String, String>) -> Result<(), Fa
         return Ok(());
     }
     let message = format!(
-        "line {} of it names {}, which is not there",
+        "line {} of the admission configuration refers to {}, which does not exist",
         path.place.line,
         quote(name)
     );
     Err(Fault::new(message).hint(
-        "put its text into files beside it, by that name; or write configuration: in place of path:",
+        "add the file to cluster.apiServer.files under that name, or replace path: with an inline configuration:",
     ))
 }
 
-/// The levels and versions of `PodSecurity`.
+/// Checks the levels and versions in the `PodSecurity` plugin's defaults.
 fn pod_security(plugin: &Node) -> Result<(), Fault> {
     const LEVELS: [&str; 3] = ["privileged", "baseline", "restricted"];
     let named = plugin.get("name").and_then(Node::text) == Some("PodSecurity");
@@ -79,26 +81,26 @@ fn pod_security(plugin: &Node) -> Result<(), Fault> {
             _ if text.is_empty() || value.is_nothing() => continue,
             "enforce" | "audit" | "warn" if !LEVELS.contains(&text) => LEVELS.join(", "),
             "enforce-version" | "audit-version" | "warn-version" if !version => {
-                "latest, or a minor version as v1.33".to_owned()
+                "use latest, or a minor version such as v1.33".to_owned()
             }
             _ => continue,
         };
         let line = value.place.line;
-        let message = format!("line {line} of it has {name}: {}", quote(text));
+        let message = format!("line {line} of the admission configuration has an invalid value for {name}: {}", quote(text));
         return Err(Fault::new(message).hint(hint));
     }
     Ok(())
 }
 
-/// Who signs tokens, and how their claims become names.
+/// Checks a JWT authenticator's issuer and claim mappings.
 fn issuer(authenticator: &Node) -> Result<(), Fault> {
     let line = authenticator.place.line;
-    let fault = |what: &str| Fault::new(format!("the issuer on line {line} of it {what}"));
+    let fault = |what: &str| Fault::new(format!("the issuer on line {line} of the authentication configuration {what}"));
     let own = authenticator.get("issuer");
     let text = |name: &str| own.and_then(|own| own.get(name)).and_then(Node::text);
     if !text("url").unwrap_or_default().starts_with("https://") {
-        return Err(fault("has no https:// url")
-            .hint("issuer: {url: https://sso.example, audiences: [kubernetes]}"));
+        return Err(fault("must have an https:// url")
+            .hint("write the issuer like issuer: {url: https://sso.example, audiences: [kubernetes]}"));
     }
     let audiences = own.and_then(|own| own.get("audiences"));
     let audiences = match audiences.map(|node| &node.body) {
@@ -106,11 +108,11 @@ fn issuer(authenticator: &Node) -> Result<(), Fault> {
         _ => 0,
     };
     if audiences == 0 {
-        return Err(fault("has no audiences")
-            .hint("for whom its tokens are: a client's id, as audiences: [kubernetes]"));
+        return Err(fault("must have at least one audience")
+            .hint("list the client ID that the tokens are issued for, such as audiences: [kubernetes]"));
     }
     if audiences > 1 && text("audienceMatchPolicy") != Some("MatchAny") {
-        return Err(fault("has several audiences").hint("add audienceMatchPolicy: MatchAny"));
+        return Err(fault("has several audiences, which requires a match policy").hint("add audienceMatchPolicy: MatchAny"));
     }
     let mappings = authenticator.get("claimMappings");
     for name in ["username", "groups"] {
@@ -119,12 +121,12 @@ fn issuer(authenticator: &Node) -> Result<(), Fault> {
         let given = |field| said(field).is_some_and(|node| !node.is_nothing());
         let (claim, expression) = (given("claim"), given("expression"));
         if !claim && !expression && name == "username" {
-            return Err(fault("does not say who somebody is")
-                .hint("claimMappings: {username: {claim: email, prefix: 'sso:'}}"));
+            return Err(fault("has no claim mapping for the username")
+                .hint("add a mapping such as claimMappings: {username: {claim: email, prefix: 'sso:'}}"));
         }
         if claim && said("prefix").is_none_or(Node::is_nothing) {
-            let message = format!("has no prefix for {name}");
-            return Err(fault(&message).hint("prefix: '' is none"));
+            let message = format!("has no prefix in the claim mapping for {name}");
+            return Err(fault(&message).hint("set prefix: '' if you want no prefix"));
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! kube-proxy's part.
+//! Validates the `cluster.proxy` section, which configures kube-proxy.
 
 use serde_json::{Map, Value};
 
@@ -12,7 +12,8 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{KubernetesVersion, Proxy, ProxyMode};
 
-/// Of `kubeproxy.config.k8s.io/v1alpha1`, by kind. Those of its sections are among them: no two of a name differ.
+/// The fields of `kubeproxy.config.k8s.io/v1alpha1`, grouped by type. Nested fields are included,
+/// because fields of the same name always have the same type.
 #[rustfmt::skip]
 const FIELDS: Fields = &[
     (Bool, &["bindAddressHardFail", "enableProfiling", "masqueradeAll", "localhostNodePorts", "strictARP",
@@ -29,7 +30,7 @@ const FIELDS: Fields = &[
     (Switches, &["featureGates"]),
 ];
 
-/// Each with the fields inside it.
+/// The sections of `KubeProxyConfiguration`, each with its fields.
 #[rustfmt::skip]
 const SECTIONS: Sections = &[
     (
@@ -68,25 +69,25 @@ const SECTIONS: Sections = &[
     (&["detectLocal"], &["bridgeInterface", "interfaceNamePrefix"]),
 ];
 
-/// What the agent depends on, and what to do instead.
+/// The kube-proxy fields that the agent manages, each with a hint for the user.
 const OWNED: &[(&[&str], &str)] = &[
     (
         &["apiVersion"],
-        "it is always kubeproxy.config.k8s.io/v1alpha1",
+        "apiVersion is always kubeproxy.config.k8s.io/v1alpha1",
     ),
-    (&["kind"], "it is always KubeProxyConfiguration"),
+    (&["kind"], "kind is always KubeProxyConfiguration"),
     (&["mode"], "use cluster.proxy.mode"),
-    (&["hostnameOverride"], "each node's name is its machine's"),
+    (&["hostnameOverride"], "each node's name is always its machine.hostname"),
     (
         &["clientConnection", "kubeconfig"],
-        "the agent leads it to the API servers",
+        "the agent configures kube-proxy's connection to the API servers",
     ),
 ];
 
-/// From which 1.x on nftables needs no feature gate.
+/// The first Kubernetes minor version in which the nftables mode needs no feature gate.
 const NFTABLES: u16 = 31;
 
-/// What is wrong with a field that kube-proxy does not know.
+/// Returns an error if `KubeProxyConfiguration` has no field of this name.
 pub fn unknown(field: &str) -> Option<Fault> {
     fields::unknown(FIELDS, OWNED, "kube-proxy", field)
 }
@@ -100,8 +101,8 @@ pub(super) fn judge(
     if let Some(version) = version.filter(|version| !version.at_least(NFTABLES))
         && section.mode == ProxyMode::Nftables
     {
-        let fault = Fault::new(format!("kube-proxy {version} has no such mode yet"));
-        let hint = format!("it has from v1.{NFTABLES} on; write iptables");
+        let fault = Fault::new(format!("kube-proxy {version} does not support the nftables mode"));
+        let hint = format!("nftables requires v1.{NFTABLES} or later; use iptables");
         report.value(&at.key("mode"), fault.hint(hint));
     }
     let extra = at.key("extraConfig");
@@ -124,7 +125,7 @@ fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut Report<'_>)
         }
         if value.is_some() {
             let at = path.iter().fold(at.clone(), |at, field| at.key(field));
-            report.key(&at, Fault::new("is set by the agent").hint(*instead));
+            report.key(&at, Fault::new("is managed by the agent and cannot be set").hint(*instead));
         }
     }
     for (field, value) in config {
@@ -138,7 +139,7 @@ fn extra_config(config: &Map<String, Value>, at: &Path, report: &mut Report<'_>)
             check(field, value, &at.key(field), report);
         }
     }
-    // In other capitals.
+    // Fields with wrong capitalization are already reported.
     let told = |name: &str| {
         let mut all = FIELDS.iter().flat_map(|(_, fields)| *fields);
         all.any(|known| *known != name && known.eq_ignore_ascii_case(name))

@@ -1,4 +1,5 @@
-//! Values of `KubeProxyConfiguration` that kube-proxy ends over, on every node, though they are of the right kind.
+//! Rejects `KubeProxyConfiguration` values that have the right type, but would make kube-proxy exit
+//! on every node.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,26 +17,26 @@ const MODES: [&str; 4] = [
     "InterfaceNamePrefix",
 ];
 
-/// Of the kernel's.
+/// The kernel's IPVS schedulers.
 const SCHEDULERS: [&str; 14] = [
     "rr", "wrr", "lc", "wlc", "lblc", "lblcr", "sh", "dh", "sed", "nq", "mh", "fo", "ovf", "twos",
 ];
 
-/// Judges them.
+/// Validates the values in kube-proxy's `extraConfig`.
 pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<'_>) {
     let mut wrong = |path: Path, why: &str, hint: &str| {
         report.later(&path, Fault::new(why).hint(hint));
     };
     let text = |map: &Map<String, Value>, field: &str| {
         let text = map.get(field).and_then(Value::as_str);
-        // None at all is the default.
+        // An empty string selects the default.
         text.filter(|text| !text.is_empty()).map(str::to_owned)
     };
     if text(config, "bindAddress").is_some_and(|text| text.parse::<IpAddr>().is_err()) {
         wrong(
             at.key("bindAddress"),
             "is not an IP address",
-            "for example 0.0.0.0",
+            "use an address such as 0.0.0.0",
         );
     }
     for field in ["healthzBindAddress", "metricsBindAddress"] {
@@ -44,8 +45,8 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
         if text(config, field).is_some_and(|text| !right(&text)) {
             wrong(
                 at.key(field),
-                "is no address with a port",
-                "for example 0.0.0.0:10249",
+                "is not a valid IP address and port",
+                "use an address such as 0.0.0.0:10249",
             );
         }
     }
@@ -56,15 +57,15 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
     if text(config, "clusterCIDR").is_some_and(|text| !subnets(&text)) {
         wrong(
             at.key("clusterCIDR"),
-            "is no subnet",
-            "for example 10.244.0.0/16",
+            "is not a valid CIDR range",
+            "use a range such as 10.244.0.0/16",
         );
     }
     if text(config, "detectLocalMode").is_some_and(|text| !MODES.contains(&text.as_str())) {
-        let hint = format!("one of {}", MODES.join(", "));
+        let hint = format!("use one of {}", MODES.join(", "));
         wrong(
             at.key("detectLocalMode"),
-            "is no mode that kube-proxy knows",
+            "is not a mode that kube-proxy supports",
             &hint,
         );
     }
@@ -72,10 +73,10 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
     if let Some(scheduler) = below("ipvs").and_then(|ipvs| text(ipvs, "scheduler"))
         && !SCHEDULERS.contains(&scheduler.as_str())
     {
-        let hint = format!("one of {}", SCHEDULERS.join(", "));
+        let hint = format!("use one of {}", SCHEDULERS.join(", "));
         wrong(
             at.key("ipvs").key("scheduler"),
-            "is no scheduler of the kernel's",
+            "is not a valid IPVS scheduler",
             &hint,
         );
     }
@@ -87,11 +88,11 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
         let list = section.and_then(|section| section.get(field)?.as_array());
         for (index, one) in list.into_iter().flatten().enumerate() {
             let one = one.as_str().unwrap_or_default();
-            // The node's own address alone.
+            // `primary` selects only the node's primary address.
             let primary = one == "primary" && field == "nodePortAddresses";
             if !primary && one.parse::<IpNet>().is_err() {
-                let hint = "for example 10.0.0.0/8";
-                wrong(at.key(field).index(index), "is no subnet", hint);
+                let hint = "use a range such as 10.0.0.0/8";
+                wrong(at.key(field).index(index), "is not a valid CIDR range", hint);
             }
         }
     }
@@ -113,8 +114,8 @@ pub(super) fn judge(config: &Map<String, Value>, at: &Path, report: &mut Report<
     for (section, at, field, range) in ranges {
         let number = section.and_then(|section| section.get(field)?.as_i64());
         if number.is_some_and(|number| !range.contains(&number)) {
-            let hint = format!("{} to {}", range.start(), range.end());
-            wrong(at.key(field), "is out of range", &hint);
+            let hint = format!("use a value from {} to {}", range.start(), range.end());
+            wrong(at.key(field), "the value is out of range", &hint);
         }
     }
 }

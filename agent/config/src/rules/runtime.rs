@@ -1,4 +1,4 @@
-//! containerd's part, and what an image reference looks like.
+//! Validates the `machine.containerd` section, registry hosts and image references.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ pub(super) fn judge(section: ContainerdSection, at: &Path, report: &mut Report<'
         }
         let at = at.key("endpoints");
         if mirror.endpoints.is_empty() {
-            let fault = Fault::new("names no endpoint");
-            report.value(&at, fault.hint("name at least one, or remove the registry"));
+            let fault = Fault::new("must list at least one mirror endpoint");
+            report.value(&at, fault.hint("add an endpoint, or remove the registry"));
         }
         for (index, endpoint) in mirror.endpoints.iter().enumerate() {
             if let Err(fault) = mirror_url(endpoint) {
@@ -56,7 +56,7 @@ pub(super) fn judge(section: ContainerdSection, at: &Path, report: &mut Report<'
     }
 }
 
-/// A registry's host, perhaps with port.
+/// Checks a registry host, with an optional port.
 pub fn registry_host(text: &str) -> Result<(), Fault> {
     const SHAPE: &str = "write the registry's host, for example docker.io or registry.example:5000";
     let (host, port) = match text.rsplit_once(':') {
@@ -74,55 +74,55 @@ pub fn registry_host(text: &str) -> Result<(), Fault> {
     if host && port.is_none_or(number) {
         return Ok(());
     }
-    Err(Fault::new("is not a registry's host").hint(SHAPE))
+    Err(Fault::new("is not a valid registry host").hint(SHAPE))
 }
 
-/// The value is not quoted: a careless one holds a password.
+/// Checks a mirror URL. Errors never quote the URL, because it may contain a password.
 fn mirror_url(text: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write http://host or https://host, with port and path if needed";
+    const SHAPE: &str = "write the URL as http://host or https://host, with a port and path if needed";
     let rest = text
         .strip_prefix("https://")
         .or_else(|| text.strip_prefix("http://"));
     let Some(rest) = rest else {
-        return Err(Fault::new("is not a URL").hint(SHAPE));
+        return Err(Fault::new("must be an http:// or https:// URL").hint(SHAPE));
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     if host.contains('@') {
-        return Err(Fault::new("contains credentials").hint("a config is no place for them"));
+        return Err(Fault::new("the URL must not contain credentials").hint("put the credentials in registries in the ClusterSecrets"));
     }
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/%:".contains(&byte);
     if registry_host(host).is_err() || !path.bytes().all(plain) {
-        return Err(Fault::new("is not a registry's URL").hint(SHAPE));
+        return Err(Fault::new("is not a valid registry URL").hint(SHAPE));
     }
     Ok(())
 }
 
-/// Where a registry prefix such as `registry.example/k8s` points.
+/// Checks a registry prefix such as `registry.example/k8s`.
 pub(super) fn registry_prefix(text: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write embedded, or a registry prefix such as registry.example/k8s";
+    const SHAPE: &str = "use embedded, or a registry prefix such as registry.example/k8s";
     if text.contains("://") {
-        return Err(Fault::new("is a URL").hint("leave out what is before the registry's host"));
+        return Err(Fault::new("must be a registry prefix, not a URL").hint("remove the scheme, such as https://"));
     }
     let (host, path) = text.split_once('/').unwrap_or((text, ""));
     let names_host = host.contains('.') || host.contains(':') || host == "localhost";
     if !names_host || registry_host(host).is_err() {
-        return Err(Fault::new("names no registry").hint(SHAPE));
+        return Err(Fault::new("must start with a registry host").hint(SHAPE));
     }
     if !path.is_empty() && !path.split('/').all(is_path_component) {
         let tagged = path.contains([':', '@']);
         let message = if tagged {
-            "names one image, not a prefix"
+            "must be a registry prefix, not an image with a tag or digest"
         } else {
-            "is not a registry prefix"
+            "is not a valid registry prefix"
         };
         return Err(Fault::new(message).hint(SHAPE));
     }
     Ok(())
 }
 
-/// `host/path:tag` or `host/path@sha256:…`.
+/// Checks an image reference of the form `host/path:tag` or `host/path@sha256:…`.
 fn image_reference(text: &str) -> Result<(), Fault> {
-    const SHAPE: &str = "write host/path:tag, for example registry.example/pause:3.10";
+    const SHAPE: &str = "write the image as host/path:tag, for example registry.example/pause:3.10";
     let wrong = |message: &str| Err(Fault::new(message).hint(SHAPE));
     let (name, digest) = match text.split_once('@') {
         Some((name, digest)) => (name, Some(digest)),
@@ -131,7 +131,7 @@ fn image_reference(text: &str) -> Result<(), Fault> {
     if let Some(digest) = digest {
         let hex = digest.strip_prefix("sha256:").unwrap_or_default();
         if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return wrong("has a digest that is not sha256 and 64 hexadecimal digits");
+            return wrong("the image digest must be sha256: followed by 64 hexadecimal digits");
         }
     }
     let (name, tag) = match name.rsplit_once(':') {
@@ -142,10 +142,10 @@ fn image_reference(text: &str) -> Result<(), Fault> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
         let starts = tag.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
         if !starts || tag.len() > 128 || !tag.bytes().all(allowed) {
-            return wrong("has a tag that is not a tag");
+            return wrong("the image tag is invalid");
         }
     } else if digest.is_none() {
-        return wrong("has neither tag nor digest, so it would change by itself");
+        return wrong("the image needs a tag or a digest, so that it does not change unexpectedly");
     }
     match name.split_once('/') {
         Some((host, path))
@@ -153,7 +153,7 @@ fn image_reference(text: &str) -> Result<(), Fault> {
         {
             Ok(())
         }
-        _ => wrong("is not an image reference with its registry"),
+        _ => wrong("is not a valid image reference with a registry host"),
     }
 }
 

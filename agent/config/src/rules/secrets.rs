@@ -1,6 +1,7 @@
-//! The cluster's secrets: complete, belonging together, and only where they belong.
+//! Validates the `ClusterSecrets` document: the secrets must be complete, consistent and allowed
+//! for the machine's role.
 //!
-//! No message here repeats a value, nor what a parser said about one.
+//! Messages in this module never include a secret value or a parser's error about one.
 
 mod clients;
 mod encryption;
@@ -22,19 +23,20 @@ use crate::report::Report;
 use crate::secrets::{CaPair, ClusterSecrets, EncryptionKeys, EtcdClient, ServiceAccount};
 use crate::types::Role;
 
-/// Who is to hold the secrets, as far as that is known: what is none is what is wrong with it, or is not
-/// said at all.
+/// The machine that will receive the secrets. A field is `None` if its config value is invalid or
+/// unknown.
 #[derive(Default)]
 pub(crate) struct Holder {
     pub(crate) role: Option<Role>,
     pub(crate) hostname: Option<String>,
-    /// Whether its cluster's etcd is somebody else's.
+    /// Whether the machine's cluster uses an external etcd.
     pub(crate) external_etcd: Option<bool>,
-    /// Whether it sends copies of etcd's data to storage.
+    /// Whether the machine uploads etcd backups to S3.
     pub(crate) sends_backups: bool,
 }
 
-/// Judges the secrets as such a machine may hold them. Without a role only what is there is judged.
+/// Validates the secrets for the given machine. If its role is unknown, only the secrets that are
+/// present are checked.
 pub(crate) fn judge(
     document: SecretsDocument,
     holder: &Holder,
@@ -54,7 +56,7 @@ pub(crate) fn judge(
     let mut seen = HashMap::new();
     let mut ca = |section: Option<CaSection>, kind: AuthorityKind, report: &mut Report<'_>| {
         let at = root.key(field(kind));
-        // Whether etcd's may be missing is judged with whose etcd it is.
+        // `etcd::validate_presence` checks whether the etcd CA may be missing.
         if (kind != AuthorityKind::Etcd || section.is_some())
             && !wanted(section.is_some(), kind, role, &at, report)
         {
@@ -63,13 +65,14 @@ pub(crate) fn judge(
         let section = section?;
         let facts = judge_ca(&section, kind, role, &at, report);
         if let Some(facts) = facts {
-            // One authority in two roles lets the clients of one in at the other's door.
+            // If two CAs shared a key, the clients of one could authenticate to the other's
+            // servers.
             match seen.get(&facts.spki_sha256) {
                 Some(other) => {
-                    let fault = Fault::new(format!("has the same key as {other}"));
+                    let fault = Fault::new(format!("this CA has the same key as {other}"));
                     report.value(
                         &at.key("certificate"),
-                        fault.hint("each authority needs its own"),
+                        fault.hint("use a separate key for each CA"),
                     );
                 }
                 None => {
@@ -93,7 +96,7 @@ pub(crate) fn judge(
     });
     let proves = machine_identity.is_some() || document.bootstrap_token.is_some();
     if role == Some(Role::Worker) && !proves {
-        let fault = Fault::new("is missing, and so is bootstrapToken: the worker could not join");
+        let fault = Fault::new("is missing, and so is bootstrapToken: the worker needs one of them to join");
         report.value(&root.key("machineIdentity"), fault.hint(WORKERS_PART));
     }
     if let Some(token) = &document.bootstrap_token {
@@ -138,20 +141,22 @@ fn field(kind: AuthorityKind) -> &'static str {
     }
 }
 
-/// Said also of a whole cluster's secrets, whose only copy nobody should be told to edit.
-const WORKERS_PART: &str = "machinectl gen config makes a worker's own part of the secrets";
+/// The hint for wrong worker secrets. It does not suggest editing, because the input may be the
+/// only copy of the cluster's secrets.
+const WORKERS_PART: &str = "machinectl gen config generates the subset of the secrets that a worker needs";
 
 fn not_for(role: Role) -> Fault {
     match role {
-        Role::Etcd => Fault::new("a machine of role etcd must not hold it")
-            .hint("machinectl gen config makes its own part of the secrets"),
+        Role::Etcd => Fault::new("a machine of role etcd must not have this secret")
+            .hint("machinectl gen config generates the subset of the secrets that an etcd machine needs"),
         Role::Worker | Role::ControlPlane => {
-            Fault::new("a worker must not hold it").hint(WORKERS_PART)
+            Fault::new("a worker must not have this secret").hint(WORKERS_PART)
         }
     }
 }
 
-/// Whether an authority is there and may be; reports it otherwise.
+/// Returns whether a CA is present and allowed for the role. Reports a required CA that is missing,
+/// and a forbidden CA that is present.
 fn wanted(
     present: bool,
     kind: AuthorityKind,
@@ -169,18 +174,19 @@ fn wanted(
         }
         (Some(Role::Etcd), Kubernetes | FrontProxy) => return false,
         (Some(role @ Role::ControlPlane), _) if !present => report.value(at, missing(role)),
-        // Every other machine trusts these two, and so does whoever keeps the cluster's own secrets.
-        (_, Machine | Kubernetes) if !present => report.value(at, Fault::new("is missing")),
+        // All remaining roles trust these two CAs, and the cluster's secrets file must have them
+        // too.
+        (_, Machine | Kubernetes) if !present => report.value(at, Fault::new("this required CA is missing")),
         _ => return present,
     }
     false
 }
 
 fn missing(role: Role) -> Fault {
-    let fault = Fault::new("is missing");
+    let fault = Fault::new("this required secret is missing");
     match role {
-        Role::Etcd => fault.hint("a machine of role etcd needs it"),
-        Role::ControlPlane | Role::Worker => fault.hint("a control plane machine needs it"),
+        Role::Etcd => fault.hint("a machine of role etcd needs this secret"),
+        Role::ControlPlane | Role::Worker => fault.hint("a control plane machine needs this secret"),
     }
 }
 
@@ -201,7 +207,7 @@ fn judge_ca(
     };
     match (&section.key, role) {
         (Some(_), Some(Role::Worker)) => {
-            let fault = Fault::new("a worker must not hold CA keys");
+            let fault = Fault::new("a worker must not have CA private keys");
             report.key(&key_at, fault.hint(WORKERS_PART));
         }
         (None, Some(role @ (Role::ControlPlane | Role::Etcd))) => {
@@ -211,11 +217,11 @@ fn judge_ca(
             if let Err(error) = Authority::from_pem(kind, &section.certificate, key) {
                 let (at, fault) = match error {
                     PkiError::NotAnAuthority { .. } | PkiError::Unusable { .. } => {
-                        (certificate_at, Fault::new("cannot sign other certificates"))
+                        (certificate_at, Fault::new("the certificate cannot be used to sign other certificates"))
                     }
                     PkiError::KeyMismatch { .. } => (
                         key_at,
-                        Fault::new("does not belong to the certificate beside it"),
+                        Fault::new("the private key does not match the CA certificate"),
                     ),
                     _ => (key_at, unreadable_key()),
                 };
@@ -228,38 +234,38 @@ fn judge_ca(
 }
 
 fn unreadable_key() -> Fault {
-    Fault::new("is not a private key in PEM")
-        .hint("write it after \"|\", from -----BEGIN to END-----")
+    Fault::new("is not a valid private key in PEM")
+        .hint("write the key as a YAML block after \"|\", including its BEGIN and END lines")
 }
 
 fn check_certificate(pem: &str) -> Result<CertificateFacts, Fault> {
-    const SHAPE: &str = "write it after \"|\", from -----BEGIN CERTIFICATE----- to its END";
+    const SHAPE: &str = "write the certificate as a YAML block after \"|\", including its BEGIN and END CERTIFICATE lines";
     if pem.contains("PRIVATE KEY") {
-        return Err(Fault::new("contains a private key").hint("keys go into key:, alone"));
+        return Err(Fault::new("the certificate field must not contain a private key").hint("put the private key in the key field"));
     }
     only_section(pem, "CERTIFICATE")?;
     let facts = inspect(pem).map_err(|_| Fault::new("is not a PEM certificate").hint(SHAPE))?;
     if !facts.is_ca {
-        let fault = Fault::new("is not the certificate of an authority");
-        return Err(fault.hint("its basic constraints do not say CA"));
+        let fault = Fault::new("is not a CA certificate");
+        return Err(fault.hint("the certificate's basic constraints must have CA:TRUE"));
     }
     Ok(facts)
 }
 
-/// Refuses text around the one section: the field is shown, and with a slip of indentation the line
-/// below it, perhaps a token, becomes part of it.
+/// Rejects any text around the single PEM block. The field is not redacted, and wrong indentation
+/// could make the next line, perhaps a token, part of it.
 fn only_section(pem: &str, label: &str) -> Result<(), Fault> {
     let (begin, end) = (
         format!("-----BEGIN {label}-----"),
         format!("-----END {label}-----"),
     );
     if pem.matches(&begin).count() > 1 {
-        return Err(Fault::new("holds several sections").hint("one is needed"));
+        return Err(Fault::new("contains several PEM blocks").hint("include exactly one PEM block"));
     }
     let text = pem.trim();
     if text.contains(&begin) && !(text.starts_with(&begin) && text.ends_with(&end)) {
-        let fault = Fault::new("holds more than a PEM section");
-        return Err(fault.hint(format!("only {begin} to {end}")));
+        let fault = Fault::new("contains text outside of the PEM block");
+        return Err(fault.hint(format!("include only the lines from {begin} to {end}")));
     }
     Ok(())
 }
@@ -286,8 +292,8 @@ fn service_account(
     match section.key.as_ref().map(ServiceAccountKey::from_pem) {
         Some(Ok(pair)) if pair.matches(&section.public) => {}
         Some(Ok(_)) => {
-            let fault = Fault::new("is not the public half of the key beside it");
-            report.value(&at.key("public"), fault.hint("a PEM section PUBLIC KEY"));
+            let fault = Fault::new("the public key does not match the service account's private key");
+            report.value(&at.key("public"), fault.hint("use the matching PUBLIC KEY block in PEM"));
         }
         Some(Err(_)) => report.value(&at.key("key"), unreadable_key()),
         None if role.is_some() => report.value(&at.key("key"), missing(Role::ControlPlane)),
@@ -308,7 +314,7 @@ fn check_token(token: &Secret) -> Result<(), Fault> {
     };
     match token.expose().split_once('.') {
         Some((id, secret)) if word(id, 6) && word(secret, 16) => Ok(()),
-        _ => Err(Fault::new("is not a bootstrap token")
-            .hint("6 and 16 of a-z and 0-9 with a dot between; machinectl gen secrets makes one")),
+        _ => Err(Fault::new("is not a valid bootstrap token")
+            .hint("a token is 6 characters, a dot and 16 characters, all of a-z and 0-9; machinectl gen secrets generates one")),
     }
 }

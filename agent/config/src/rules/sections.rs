@@ -1,5 +1,5 @@
-//! Fields inside the sections of a component's configuration. The component reads over one that it does not know, so that what it says
-//! would not hold.
+//! Rejects unknown fields inside the sections of a component's configuration. The component would
+//! silently ignore them.
 
 use serde_json::{Map, Value};
 
@@ -8,10 +8,12 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::suggest;
 
-/// Where each is, from the top, and all its fields in any version. Of a list, those of each entry.
+/// Each section's path from the top level, with the fields that it has in any version. For a list,
+/// these are the fields of its entries.
 pub(super) type Sections = &'static [(&'static [&'static str], &'static [&'static str])];
 
-/// Reports each field that is in none of them, unless it is told of already.
+/// Reports each field that its section does not have, unless `already_reported` returns true for
+/// it.
 pub(super) fn judge(
     sections: Sections,
     program: &str,
@@ -24,10 +26,10 @@ pub(super) fn judge(
         for (at, section) in found(path, config, at) {
             let strange = |name: &&String| !fields.contains(&name.as_str()) && !told(name);
             for name in section.keys().filter(strange) {
-                let fault = Fault::new(format!("is no field of {program}'s, which reads over it"));
+                let fault = Fault::new(format!("is not a {program} setting and would be ignored"));
                 let hint = match suggest::nearest(name, fields.iter().copied()) {
                     Some(near) => format!("did you mean {near}?"),
-                    None => elsewhere(sections, name).unwrap_or_else(|| "remove it".to_owned()),
+                    None => elsewhere(sections, name).unwrap_or_else(|| "remove the field".to_owned()),
                 };
                 report.later(&at.key(name), fault.hint(hint));
             }
@@ -35,12 +37,12 @@ pub(super) fn judge(
     }
 }
 
-/// The section that has such a field.
+/// Returns a hint to move the field, if exactly one section has a field of this name.
 fn elsewhere(sections: Sections, name: &str) -> Option<String> {
     let mut has = sections.iter().filter(|(_, fields)| fields.contains(&name));
     match (has.next(), has.next()) {
-        (Some(([], _)), None) => Some("write it at the top".to_owned()),
-        (Some((path, _)), None) => Some(format!("write it below {}", path.join("."))),
+        (Some(([], _)), None) => Some("move the field to the top level of extraConfig".to_owned()),
+        (Some((path, _)), None) => Some(format!("move the field under {}", path.join("."))),
         _ => None,
     }
 }

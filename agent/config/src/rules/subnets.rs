@@ -1,4 +1,4 @@
-//! The cluster's ranges of pod and service addresses.
+//! Validates the cluster's pod and service subnets.
 
 use ipnet::IpNet;
 
@@ -9,8 +9,9 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{Arg, KubernetesVersion, check_subdomain};
 
-/// Pod ranges and service ranges. The built-in network, if it is that, gives pods what the controller manager leaves to
-/// them; others would give them services' addresses too, where these lie inside.
+/// Validates and returns the pod subnets and the service subnets. A service subnet may be inside a
+/// pod subnet only with the built-in network, which uses the controller manager's allocations.
+/// Other networks would assign service addresses to pods.
 pub(super) fn judge(
     section: &NetworkingSection,
     manager_args: &[Arg],
@@ -47,33 +48,33 @@ pub(super) fn judge(
         let clash =
             |service: &&IpNet| service.contains(pod) || (pod.contains(*service) && !left(service));
         if let Some(service) = services.iter().find(clash) {
-            let fault = Fault::new(format!("{pod} overlaps serviceSubnet {service}"));
-            report.value(&pods_at, fault.hint("choose ranges apart from each other"));
+            let fault = Fault::new(format!("the pod subnet {pod} overlaps serviceSubnet {service}"));
+            report.value(&pods_at, fault.hint("choose subnets that do not overlap"));
         }
     }
     let families = |ranges: &[IpNet]| -> Vec<bool> {
         ranges.iter().map(|range| range.addr().is_ipv4()).collect()
     };
     if families(&pods) != families(&services) {
-        let fault = Fault::new("has other address families than podSubnet").about_pod_subnet();
+        let fault = Fault::new("must have the same address families as podSubnet").about_pod_subnet();
         report.value(
             &services_at,
-            fault.hint("name the same families in the same order"),
+            fault.hint("list the same address families in the same order"),
         );
     }
     (pods, services)
 }
 
-/// One range, or two of different families separated by a comma.
+/// Parses one CIDR range, or two comma-separated ranges of different address families.
 fn stack(text: &str, at: &Path, report: &mut Report<'_>) -> Vec<IpNet> {
     let mut ranges: Vec<IpNet> = Vec::new();
     for part in text.split(',') {
         match parse_range(part.trim()) {
             Ok(range) if nobodys(&range) => {
-                let fault = Fault::new(format!("{range} is not for machines or pods to have"));
+                let fault = Fault::new(format!("{range} is a loopback, link-local or multicast range"));
                 report.wrong(
                     at,
-                    fault.hint("for example 10.244.0.0/16 or fd00:10:244::/56"),
+                    fault.hint("use a range such as 10.244.0.0/16 or fd00:10:244::/56"),
                 );
                 return Vec::new();
             }
@@ -90,17 +91,17 @@ fn stack(text: &str, at: &Path, report: &mut Report<'_>) -> Vec<IpNet> {
         _ => false,
     };
     if !dual {
-        let fault = Fault::new("names more than one range of a family");
+        let fault = Fault::new("has more than one range of the same address family");
         report.wrong(
             at,
-            fault.hint("one range, or one IPv4 and one IPv6, with a comma"),
+            fault.hint("use one range, or an IPv4 and an IPv6 range separated by a comma"),
         );
         return Vec::new();
     }
     ranges
 }
 
-/// Loopback, link-local, multicast.
+/// Whether a range is loopback, link-local or multicast.
 fn nobodys(range: &IpNet) -> bool {
     let ip = range.addr();
     let link_local = match ip {
@@ -110,29 +111,33 @@ fn nobodys(range: &IpNet) -> bool {
     ip.is_loopback() || ip.is_multicast() || link_local
 }
 
-/// The API server keeps a bitmap of at most 20 bits; DNS takes the tenth address.
+/// Checks a service subnet's size. The API server's allocator supports at most 20 host bits, and
+/// the cluster DNS uses the tenth address.
 fn service_size(range: &IpNet) -> Result<(), Fault> {
     let bits = range.max_prefix_len() - range.prefix_len();
     let (least, most) = (range.max_prefix_len() - 20, range.max_prefix_len() - 4);
-    let hint = format!("/{least} to /{most}");
+    let hint = format!("use a prefix length from /{least} to /{most}");
     if bits > 20 {
-        return Err(Fault::new(format!("{range} is larger than 20 bits of addresses")).hint(hint));
+        return Err(Fault::new(format!("the service subnet {range} has more than 20 host bits")).hint(hint));
     }
     if bits < 4 {
-        return Err(Fault::new(format!("{range} has fewer than 16 addresses")).hint(hint));
+        return Err(Fault::new(format!("the service subnet {range} has fewer than 16 addresses")).hint(hint));
     }
     Ok(())
 }
 
-/// The first minor version whose controller manager takes a family's own flag where there is one family, too.
+/// The first Kubernetes minor version whose controller manager accepts the per-family mask flags in
+/// a single-stack cluster.
 const EITHER_MASK: u16 = 23;
 
-/// The flags for the size of a node's part, of all and of one family.
+/// The controller manager flag for the size of each node's pod subnet. The next two flags set it
+/// per address family.
 const MASK: &str = "node-cidr-mask-size";
 const MASK_4: &str = "node-cidr-mask-size-ipv4";
 const MASK_6: &str = "node-cidr-mask-size-ipv6";
 
-/// With one family the controller manager ends on flags of the other one, and on two that say the same.
+/// Checks the mask flags of a single-stack cluster. The controller manager exits if it gets the
+/// other family's flag, or both the general and the per-family flag.
 fn masks(pods: &[IpNet], either: bool, manager_args: &[Arg]) -> Result<(), Fault> {
     let [range] = pods else {
         return Ok(());
@@ -148,12 +153,13 @@ fn masks(pods: &[IpNet], either: bool, manager_args: &[Arg]) -> Result<(), Fault
         _ => return Ok(()),
     };
     let fault = Fault::new(format!(
-        "is of one family, and the controller manager does not start with {wrong}"
+        "the cluster is single-stack, so the controller manager would not start with {wrong}"
     ));
-    Err(fault.hint(format!("{MASK} in controllerManager.extraArgs alone")))
+    Err(fault.hint(format!("set only {MASK} in controllerManager.extraArgs")))
 }
 
-/// Every node gets a part: by default a /24 (IPv4) or /64 (IPv6), of at most 2^16 parts.
+/// Checks that a pod subnet divides into 1 to 2^16 node subnets. By default, each node gets a /24
+/// (IPv4) or a /64 (IPv6).
 fn pod_size(range: &IpNet, dual: bool, either: bool, manager_args: &[Arg]) -> Result<(), Fault> {
     let (of_family, default) = match range {
         IpNet::V4(_) => (MASK_4, 24),
@@ -165,10 +171,10 @@ fn pod_size(range: &IpNet, dual: bool, either: bool, manager_args: &[Arg]) -> Re
     } else {
         MASK
     };
-    // A dual-stack controller manager ends on the flag that names no family.
+    // In a dual-stack cluster, the controller manager exits if it gets the general mask flag.
     if dual && said(MASK) {
-        let fault = Fault::new(format!("is of both families, and {MASK} is for one"));
-        return Err(fault.hint(format!("{MASK_4} and {MASK_6}")));
+        let fault = Fault::new(format!("the cluster is dual-stack, but {MASK} is only for single-stack clusters"));
+        return Err(fault.hint(format!("use {MASK_4} and {MASK_6} instead")));
     }
     let said = manager_args.iter().rev().find(|arg| arg.name == flag);
     let said = said.and_then(|arg| arg.value.parse().ok());
@@ -177,15 +183,15 @@ fn pod_size(range: &IpNet, dual: bool, either: bool, manager_args: &[Arg]) -> Re
         .unwrap_or(default);
     if range.prefix_len() > node {
         let fault = Fault::new(format!(
-            "{range} is smaller than one node's part, a /{node}"
+            "the pod subnet {range} is smaller than the /{node} that each node gets"
         ));
         return Err(fault.hint(format!(
-            "a larger range, or {flag} in controllerManager.extraArgs"
+            "use a larger range, or set {flag} in controllerManager.extraArgs"
         )));
     }
     if node - range.prefix_len() > 16 {
-        let fault = Fault::new(format!("{range} holds more than 65536 parts of /{node}"));
-        return Err(fault.hint(format!("/{} or longer", node.saturating_sub(16))));
+        let fault = Fault::new(format!("the pod subnet {range} has more than 65536 node subnets of size /{node}"));
+        return Err(fault.hint(format!("use a prefix length of /{} or longer", node.saturating_sub(16))));
     }
     Ok(())
 }

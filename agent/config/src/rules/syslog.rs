@@ -1,4 +1,4 @@
-//! Where a machine's logs go.
+//! Validates the settings for forwarding logs to a syslog server.
 
 use super::egress::authority;
 use crate::document::SyslogSection;
@@ -7,10 +7,10 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{Endpoint, Syslog};
 
-/// Ways to a server, each with its usual port.
+/// The supported syslog protocols, each with its default port.
 const PROTOCOLS: [(&str, u16); 3] = [("tls", 6514), ("tcp", 514), ("udp", 514)];
 
-/// Judges `machine.syslog`.
+/// Validates `machine.syslog`.
 pub(super) fn judge(
     section: Option<SyslogSection>,
     at: &Path,
@@ -29,18 +29,18 @@ pub(super) fn judge(
     };
     match (protocol, &ca) {
         ("tls", None) => {
-            let fault = Fault::new("is missing: with tls it says whom to believe");
+            let fault = Fault::new("is required with tls://, to verify the syslog server's certificate");
             report.value(
                 &at.key("ca"),
-                fault.hint("the certificate of the authority that has signed the server's"),
+                fault.hint("use the certificate of the CA that signed the server's certificate"),
             );
         }
         ("tls", Some(_)) | (_, None) => {}
         (_, Some(_)) => {
-            let fault = Fault::new(format!("means nothing with {protocol}"));
+            let fault = Fault::new(format!("a CA certificate has no effect with {protocol}"));
             report.value(
                 &at.key("ca"),
-                fault.hint("write tls:// before the server, or leave this out"),
+                fault.hint("use a tls:// server URL, or remove ca"),
             );
         }
     }
@@ -52,16 +52,16 @@ pub(super) fn judge(
 }
 
 fn read(text: &str) -> Result<(&'static str, String), Fault> {
-    const SHAPE: &str = "write tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
+    const SHAPE: &str = "write the URL as tls://HOST:PORT, tcp://HOST:PORT or udp://HOST:PORT";
     let known = PROTOCOLS.into_iter().find_map(|(protocol, port)| {
         let rest = text.strip_prefix(protocol)?.strip_prefix("://")?;
         Some((protocol, port, rest.trim_end_matches('/')))
     });
     let (protocol, port, rest) =
-        known.ok_or_else(|| Fault::new("is not the URL of a syslog server").hint(SHAPE))?;
+        known.ok_or_else(|| Fault::new("is not a valid syslog server URL").hint(SHAPE))?;
     let server: Endpoint = rest
         .parse()
-        .map_err(|_| Fault::new("is not the URL of a syslog server").hint(SHAPE))?;
+        .map_err(|_| Fault::new("is not a valid syslog server URL").hint(SHAPE))?;
     let host = match server.host() {
         host if host.contains(':') => format!("[{host}]"),
         host => host.to_owned(),

@@ -1,4 +1,5 @@
-//! Values that a program ends over, and that its help says nothing of.
+//! Rejects flag values that would make a component exit, and that cannot be derived from its help
+//! output.
 
 use super::args::Program::{self, ApiServer, Etcd, Kubelet};
 use super::duration;
@@ -7,7 +8,7 @@ use crate::problem::Fault;
 use crate::suggest;
 use crate::types::KubernetesVersion;
 
-/// Admission plugins of the API server.
+/// The API server's admission plugins.
 const PLUGINS: [&str; 39] = [
     "AlwaysAdmit",
     "AlwaysDeny",
@@ -50,7 +51,7 @@ const PLUGINS: [&str; 39] = [
     "ValidatingAdmissionWebhook",
 ];
 
-/// Those of earlier versions, and the first minor without them.
+/// The removed admission plugins, each with the first Kubernetes minor version that lacks it.
 const FORMER: [(&str, u16); 5] = [
     ("DenyEscalatingExec", 21),
     ("DenyExecOnPrivileged", 21),
@@ -59,7 +60,8 @@ const FORMER: [(&str, u16); 5] = [
     ("PersistentVolumeLabel", 31),
 ];
 
-/// Lists of names that programs take as they are written: a space is part of a name, and an empty name is one, too.
+/// Flags whose value is a comma-separated list that the component does not trim: spaces become part
+/// of a name, and empty entries count as names.
 const NAMES: [&str; 5] = [
     "authorization-mode",
     "controllers",
@@ -68,7 +70,8 @@ const NAMES: [&str; 5] = [
     "tls-cipher-suites",
 ];
 
-/// A list of names with commas alone between them, if it is written otherwise.
+/// Returns a list flag's value without spaces and empty entries, or `None` if the value needs no
+/// change.
 pub fn without_spaces(name: &str, value: &str) -> Option<String> {
     let words = value.split(',').map(str::trim);
     let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
@@ -76,7 +79,7 @@ pub fn without_spaces(name: &str, value: &str) -> Option<String> {
     (NAMES.contains(&name) && bare != value).then_some(bare)
 }
 
-/// Whether a program starts with what an argument says.
+/// Checks that the component would start with this value for the flag.
 pub(super) fn judge(
     program: Program,
     name: &str,
@@ -84,8 +87,8 @@ pub(super) fn judge(
     version: KubernetesVersion,
 ) -> Result<(), Fault> {
     if let Some(bare) = without_spaces(name, value) {
-        let message = format!("{program} does not start with spaces or nothing between the commas");
-        return Err(Fault::new(message).hint(format!("write {bare}")));
+        let message = format!("{program} does not start if this list has spaces or empty entries");
+        return Err(Fault::new(message).hint(format!("write the list as {bare}")));
     }
     match (program, name) {
         (ApiServer, "enable-admission-plugins" | "disable-admission-plugins") => {
@@ -107,18 +110,18 @@ pub(super) fn judge(
             let strange = value.split(',').find(|mode| !modes.contains(mode));
             let strange = strange.filter(|_| !value.is_empty());
             strange.map_or(Ok(()), |mode| {
-                let fault = Fault::new(format!("{program} has no mode {}", quote(mode)));
+                let fault = Fault::new(format!("{program} has no authorization mode {}", quote(mode)));
                 Err(fault.hint(modes.join(", ")))
             })
         }
-        // Empty it is nobody, as where it is not said.
+        // An empty value is the same as no issuer.
         (ApiServer, "oidc-issuer-url") if !value.is_empty() && !value.starts_with("https://") => {
-            Err(Fault::new("is no https:// URL").hint("an issuer is only believed by https"))
+            Err(Fault::new("must be an https:// URL").hint("the API server trusts an OIDC issuer only over HTTPS"))
         }
         (Etcd, "auto-compaction-retention")
             if value.parse::<u32>().is_err() && duration::parse(value).is_none() =>
         {
-            Err(Fault::new("is neither hours nor a duration").hint("for example 8 or 30m"))
+            Err(Fault::new("must be a number of hours or a duration").hint("use a value such as 8 or 30m"))
         }
         _ => Ok(()),
     }
@@ -132,17 +135,18 @@ fn known(plugin: &str, version: KubernetesVersion) -> Result<(), Fault> {
     match former {
         Some((_, gone)) if !version.at_least(*gone) => Ok(()),
         Some((_, gone)) => {
-            let fault = Fault::new(format!("{plugin} no longer exists (gone with v1.{gone})"));
-            Err(fault.hint("remove it from the list"))
+            let fault = Fault::new(format!("the admission plugin {plugin} was removed in v1.{gone}"));
+            Err(fault.hint("remove the plugin from the list"))
         }
         None => {
-            // What is no word may be anything.
+            // Do not echo text that does not look like a plugin name: it could be anything, even a
+            // secret.
             let word = plugin.len() < 60 && plugin.bytes().all(|b| b.is_ascii_alphanumeric());
-            let named = if word { plugin } else { "one of them" };
-            let fault = Fault::new(format!("{named} is no admission plugin"));
+            let named = if word { plugin } else { "an entry in the list" };
+            let fault = Fault::new(format!("{named} is not a known admission plugin"));
             Err(match suggest::nearest(plugin, PLUGINS.into_iter()) {
                 Some(near) => fault.hint(format!("did you mean {near}?")),
-                None => fault.hint("kube-apiserver --help lists them"),
+                None => fault.hint("kube-apiserver --help lists the admission plugins"),
             })
         }
     }

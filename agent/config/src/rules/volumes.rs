@@ -1,4 +1,4 @@
-//! Host paths that a component's pod gets beyond its own.
+//! Validates the extra host path volumes of the control plane's pods.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::{HostVolume, check_label};
 
-/// Names of the volumes the agent's own pods have.
+/// The volume names that the agent uses in its static pods, which extra volumes must not reuse.
 pub const OWN_VOLUMES: &[&str] = &[
     "k8s-certs",
     "ca-certs",
@@ -21,7 +21,8 @@ pub const OWN_VOLUMES: &[&str] = &[
     "usr",
 ];
 
-/// Where the agent's own volumes are: a pod with two on one path is refused.
+/// Returns the mount paths of the agent's volumes in a component's pod. Kubernetes rejects a pod
+/// with two volumes at one path.
 const fn own_mounts(program: Program) -> &'static [&'static str] {
     const MANAGER: &str = "/etc/kubernetes/controller-manager.conf";
     const SCHEDULER: &str = "/etc/kubernetes/scheduler.conf";
@@ -54,11 +55,11 @@ pub(super) fn judge(
         if let Err(fault) = check_label(&section.name) {
             report.value(&at.key("name"), fault);
         } else if OWN_VOLUMES.contains(&section.name.as_str()) {
-            let fault = Fault::new("is the name of a volume the agent adds");
-            report.value(&at.key("name"), fault.hint("choose another"));
+            let fault = Fault::new("the name is reserved for a volume that the agent adds");
+            report.value(&at.key("name"), fault.hint("choose another name"));
         } else if !names.insert(section.name.clone()) {
-            let fault = Fault::new("is the name of another volume");
-            report.value(&at.key("name"), fault.hint("choose another"));
+            let fault = Fault::new("another volume has the same name");
+            report.value(&at.key("name"), fault.hint("choose another name"));
         }
         for (key, path) in [
             ("hostPath", &section.host_path),
@@ -70,20 +71,20 @@ pub(super) fn judge(
         }
         let host = std::path::Path::new(&section.host_path);
         if host.starts_with("/usr") && !is_there(host) {
-            let fault = Fault::new("is not on the machine, and nothing can be made below /usr");
+            let fault = Fault::new("the path does not exist on the machine, and /usr is read-only");
             let hint = if section.host_path.contains("cert") {
-                "machine.trustedCAs has authorities that all trust"
+                "to trust extra CA certificates, use machine.trustedCAs"
             } else {
-                "a folder below /var"
+                "use a directory under /var"
             };
             report.later(&at.key("hostPath"), fault.hint(hint));
         }
         let mount = section.mount_path.trim_end_matches('/').to_owned();
         if own_mounts(program).contains(&mount.as_str()) {
-            let fault = Fault::new("is where the agent mounts a volume of its own");
+            let fault = Fault::new("the agent already mounts a volume at this path");
             report.value(&at.key("mountPath"), fault.hint("choose another path"));
         } else if !mounts.insert(mount) {
-            let fault = Fault::new("is where another volume is mounted");
+            let fault = Fault::new("another volume is mounted at this path");
             report.value(&at.key("mountPath"), fault.hint("choose another path"));
         }
         volumes.push(HostVolume {
@@ -100,13 +101,13 @@ pub(super) fn judge(
 fn absolute(path: &str) -> Result<(), Fault> {
     let climbs = path.split('/').any(|part| matches!(part, ".." | "."));
     if !path.starts_with('/') || climbs || path.len() > 4096 || path.chars().any(char::is_control) {
-        return Err(Fault::new("is not an absolute path").hint("start with /, without . and .."));
+        return Err(Fault::new("must be an absolute path").hint("start the path with /, and do not use . or .. in it"));
     }
     if path.contains(':') {
-        return Err(Fault::new("contains a colon, which Kubernetes refuses"));
+        return Err(Fault::new("the path must not contain a colon, which Kubernetes rejects"));
     }
     if path.trim_end_matches('/').is_empty() {
-        return Err(Fault::new("is the root itself").hint("name something below it"));
+        return Err(Fault::new("the path must not be the root directory").hint("use a subdirectory"));
     }
     Ok(())
 }

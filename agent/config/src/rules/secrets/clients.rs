@@ -1,4 +1,4 @@
-//! Who machines are to registries, to their proxy, and to the storage of copies.
+//! Validates the credentials for registries, the HTTP proxy and the S3 backup storage.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(super) fn registries(
     for (host, section) in sections {
         let at = root.key(&host);
         if let Err(fault) = registry_host(&host) {
-            // With a slip of indentation the key is a secret: it is not named.
+            // With wrong indentation, this key could be a secret, so the error does not include it.
             let place = report.place(&at);
             report.push(place, &root, fault);
             continue;
@@ -33,12 +33,12 @@ pub(super) fn registries(
             (Some(username), Some(password)) => Some(User { username, password }),
             (None, None) => None,
             (Some(_), None) => {
-                report.value(&at, Fault::new("has a username and no password"));
+                report.value(&at, Fault::new("has a username but no password"));
                 None
             }
             (None, Some(_)) => {
-                let fault = Fault::new("has a password and no username");
-                report.value(&at, fault.hint("with a token any name will often do"));
+                let fault = Fault::new("has a password but no username");
+                report.value(&at, fault.hint("add a username; with a token, many registries accept any name"));
                 None
             }
         };
@@ -48,8 +48,8 @@ pub(super) fn registries(
             }
             (None, None) => None,
             _ => {
-                let fault = Fault::new("has no client certificate with its key");
-                report.value(&at, fault.hint("certificate and key, each PEM, after |"));
+                let fault = Fault::new("needs both a valid client certificate and its private key");
+                report.value(&at, fault.hint("write certificate and key in PEM, each as a YAML block after |"));
                 None
             }
         };
@@ -58,7 +58,8 @@ pub(super) fn registries(
     clients
 }
 
-/// Whether both are what they are said to be.
+/// Whether `certificate` is a valid PEM certificate and `key` looks like a PEM private key. Does
+/// not check that they match.
 pub fn is_pair(certificate: &str, key: &str) -> bool {
     machine_pki::inspect(certificate).is_ok() && key.contains("PRIVATE KEY-----")
 }
@@ -69,13 +70,13 @@ pub(super) fn proxy(section: Option<UserSection>, report: &mut Report<'_>) -> Op
     if username.is_empty() || username.contains(':') || username.chars().any(char::is_control) {
         report.value(
             &at.key("username"),
-            Fault::new("is not a name that a proxy is told"),
+            Fault::new("the proxy username must not be empty, or contain a colon or control characters"),
         );
     }
     if password.expose().chars().any(char::is_control) {
         report.value(
             &at.key("password"),
-            Fault::new("contains control characters"),
+            Fault::new("the proxy password must not contain control characters"),
         );
     }
     Some(User { username, password })
@@ -89,10 +90,10 @@ pub(super) fn backup_store(
     let at = Path::root().key("backupStore");
     let Some(section) = section else {
         if holder.sends_backups {
-            let fault = Fault::new("is missing, and cluster.etcd.backup.s3 needs it");
+            let fault = Fault::new("is required because cluster.etcd.backup.s3 is set");
             report.value(
                 &at,
-                fault.hint("accessKey and secretKey, from who runs that storage"),
+                fault.hint("set accessKey and secretKey to the credentials from your S3 provider"),
             );
         }
         return None;
@@ -106,8 +107,8 @@ pub(super) fn backup_store(
         ("secretKey", section.secret_key.expose()),
     ] {
         if !plain(text) {
-            let fault = Fault::new("is empty, or has blanks or other than ASCII characters");
-            report.value(&at.key(name), fault.hint("write it as it was given to you"));
+            let fault = Fault::new("must be non-empty printable ASCII without spaces");
+            report.value(&at.key(name), fault.hint("copy the key exactly as your S3 provider issued it"));
         }
     }
     Some(User {

@@ -1,4 +1,4 @@
-//! The keys of Kubernetes Secrets inside etcd.
+//! Validates the keys that encrypt Kubernetes Secrets in etcd.
 
 use data_encoding::BASE64;
 use machine_pki::Secret;
@@ -10,7 +10,7 @@ use crate::report::Report;
 use crate::secrets::EncryptionKeys;
 use crate::types::Role;
 
-/// Judges what a machine of this role was given.
+/// Validates the encryption keys for a machine of this role. Only control planes may have them.
 pub(super) fn judge(keys: &EncryptionKeys, role: Option<Role>, report: &mut Report<'_>) {
     let named = [
         ("encryptionKey", &keys.key),
@@ -26,13 +26,13 @@ pub(super) fn judge(keys: &EncryptionKeys, role: Option<Role>, report: &mut Repo
         } else if let Err(fault) = check(key) {
             report.value(&at, fault);
         } else if let Some((other, _)) = seen.iter().find(|(_, other)| *other == key) {
-            report.value(&at, Fault::new(format!("is the same as {other}")));
+            report.value(&at, Fault::new(format!("must be a different key than {other}")));
         }
         seen.push((name, key));
     }
     if keys.next.is_some() && keys.previous.is_some() {
-        let fault = Fault::new("does not go with previousEncryptionKey");
-        let hint = "one change ends before the next begins: write all Secrets anew, and take previousEncryptionKey out";
+        let fault = Fault::new("cannot be set together with previousEncryptionKey");
+        let hint = "finish the current key rotation first: rewrite all Secrets, then remove previousEncryptionKey";
         report.key(&Path::root().key("nextEncryptionKey"), fault.hint(hint));
     }
 }
@@ -40,6 +40,6 @@ pub(super) fn judge(keys: &EncryptionKeys, role: Option<Role>, report: &mut Repo
 fn check(key: &Secret) -> Result<(), Fault> {
     match BASE64.decode(key.expose().trim().as_bytes()) {
         Ok(bytes) if bytes.len() == 32 => Ok(()),
-        _ => Err(Fault::new("is not 32 bytes in base64").hint("machinectl gen secrets makes one")),
+        _ => Err(Fault::new("the encryption key must be 32 bytes in base64").hint("machinectl gen secrets generates a key")),
     }
 }

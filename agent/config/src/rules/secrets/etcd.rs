@@ -1,4 +1,5 @@
-//! What belongs to whose etcd: an authority to the cluster's own, a client's certificate to another.
+//! Validates the etcd secrets: a CA if the cluster runs its own etcd, or client credentials for an
+//! external etcd.
 
 use machine_pki::{inspect, key_matches};
 
@@ -9,8 +10,8 @@ use crate::problem::Fault;
 use crate::report::Report;
 use crate::types::Role;
 
-/// Judges which of the two is there. A cluster's own secrets, of which no machine is known yet, may
-/// hold both.
+/// Checks that `etcdCA` or `externalEtcd` is present, as the machine requires. The cluster's
+/// secrets file is not for a specific machine, so it may have both.
 pub(super) fn whose(document: &SecretsDocument, holder: &Holder, report: &mut Report<'_>) {
     let root = Path::root();
     let (authority, client) = (root.key("etcdCA"), root.key("externalEtcd"));
@@ -29,20 +30,20 @@ pub(super) fn whose(document: &SecretsDocument, holder: &Holder, report: &mut Re
     match (holder.external_etcd, there) {
         (Some(true), (of_its_own, of_another)) => {
             if of_its_own {
-                let fault = Fault::new("signs nothing: etcd is external");
-                report.key(&authority, fault.hint("remove it from this machine's part"));
+                let fault = Fault::new("the etcd CA is unused, because the cluster has an external etcd");
+                report.key(&authority, fault.hint("remove the field from this machine's secrets"));
             }
             if !of_another {
-                let fault = Fault::new("is missing, and cluster.etcd.external needs it");
+                let fault = Fault::new("is required because cluster.etcd.external is set");
                 report.value(
                     &client,
-                    fault.hint("ca, certificate and key, from who runs that etcd"),
+                    fault.hint("get ca, certificate and key from the operator of the external etcd"),
                 );
             }
         }
         (Some(false), (_, true)) => {
-            let fault = Fault::new("is of no use without cluster.etcd.external");
-            report.key(&client, fault.hint("remove it from this machine's part"));
+            let fault = Fault::new("has no effect unless cluster.etcd.external is set");
+            report.key(&client, fault.hint("remove the field from this machine's secrets"));
             if !there.0 {
                 report.value(&authority, missing(Role::ControlPlane));
             }
@@ -54,7 +55,7 @@ pub(super) fn whose(document: &SecretsDocument, holder: &Holder, report: &mut Re
     }
 }
 
-/// Judges a client's part.
+/// Validates the client credentials for an external etcd.
 pub(super) fn judge(section: &EtcdClientSection, report: &mut Report<'_>) {
     let at = Path::root().key("externalEtcd");
     if let Err(fault) = check_certificate(&section.ca) {
@@ -68,7 +69,7 @@ pub(super) fn judge(section: &EtcdClientSection, report: &mut Report<'_>) {
             Fault::new("is not a PEM certificate"),
         );
     } else if !key_matches(&section.certificate, &section.key) {
-        let fault = Fault::new("is not the private key of the certificate beside it");
+        let fault = Fault::new("the private key does not match the client certificate");
         report.value(&at.key("key"), fault);
     }
 }

@@ -1,4 +1,5 @@
-//! What a worker is known by at first: its own, whole, and signed by the cluster.
+//! Validates a worker's initial certificate: it must be issued to that worker, match its key, and
+//! be signed by the machine CA.
 
 use machine_pki::{inspect, issued_by, key_matches};
 
@@ -10,7 +11,7 @@ use crate::report::Report;
 use crate::secrets::{MACHINE_GROUP, MachineIdentity};
 use crate::types::Role;
 
-/// Judges an identity against the authority's certificate and the machine's name, where those are
+/// Validates `machineIdentity` against the machine CA's certificate and the hostname, if they are
 /// known.
 pub(super) fn judge(
     section: IdentitySection,
@@ -21,10 +22,10 @@ pub(super) fn judge(
 ) -> MachineIdentity {
     let at = Path::root().key("machineIdentity");
     if let Some(role @ (Role::ControlPlane | Role::Etcd)) = role {
-        let fault = Fault::new("is for workers");
+        let fault = Fault::new("only a worker may have a machineIdentity");
         let hint = match role {
-            Role::Etcd => "remove it; a machine of role etcd makes its own",
-            _ => "remove it; a control plane machine makes its own",
+            Role::Etcd => "remove the field; a machine of role etcd issues its own certificate",
+            _ => "remove the field; a control plane issues its own certificate",
         };
         report.key(&at, fault.hint(hint));
     } else if let Err((field, fault)) = check(&section, authority, hostname) {
@@ -41,23 +42,23 @@ fn check(
     authority: Option<&str>,
     hostname: Option<&str>,
 ) -> Result<(), (&'static str, Fault)> {
-    const MADE: &str = "machinectl gen config makes one for each worker";
+    const MADE: &str = "machinectl gen config generates a certificate for each worker";
     let wrong = |message: String| ("certificate", Fault::new(message).hint(MADE));
     let pem = &section.certificate;
     only_section(pem, "CERTIFICATE").map_err(|fault| ("certificate", fault))?;
     let facts = inspect(pem).map_err(|_| wrong("is not a PEM certificate".to_owned()))?;
     if facts.is_ca || !facts.organizations.iter().any(|o| o == MACHINE_GROUP) {
-        return Err(wrong(format!("is not of the group {MACHINE_GROUP}")));
+        return Err(wrong(format!("must be a leaf certificate with the organization {MACHINE_GROUP}")));
     }
     if let Some(name) = hostname.filter(|name| **name != facts.common_name) {
-        let message = format!("is for {:?}, not for {name:?}", facts.common_name);
+        let message = format!("the certificate was issued for {:?}, but the hostname is {name:?}", facts.common_name);
         return Err(wrong(message));
     }
     if authority.is_some_and(|ca| !issued_by(pem, ca)) {
-        return Err(wrong("is not signed by machineCA".to_owned()));
+        return Err(wrong("the certificate is not signed by machineCA".to_owned()));
     }
     if !key_matches(pem, &section.key) {
-        let fault = Fault::new("is not the private key of the certificate beside it");
+        let fault = Fault::new("the private key does not match the worker's certificate");
         return Err(("key", fault.hint(MADE)));
     }
     Ok(())
