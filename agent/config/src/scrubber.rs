@@ -1,4 +1,4 @@
-//! Copies of secrets in what is no document: in logs, most of all.
+//! Redacts known secret values from free text, mainly logs.
 
 use std::collections::BTreeSet;
 
@@ -7,26 +7,28 @@ use machine_pki::{REDACTED, Secret};
 
 use crate::secrets::ClusterSecrets;
 
-/// The shortest that is looked for: a shorter password is a word that stands for other things, too.
+/// Secrets shorter than this many bytes are not redacted, because they would also match ordinary
+/// words.
 const SHORTEST: usize = 8;
 
-/// Knows the secrets of some documents, and takes them out of texts.
+/// Replaces the values of a set of cluster secrets with `<redacted>` in text such as logs.
 #[derive(Debug, Default)]
 pub struct Scrubber {
-    /// The longest first: one may hold another.
+    /// Sorted longest first, because one secret may contain another.
     known: Vec<Secret>,
 }
 
 impl Scrubber {
-    /// One that knows these.
+    /// Creates a scrubber for every secret value in the given `ClusterSecrets`.
     pub fn new<'a>(all: impl IntoIterator<Item = &'a ClusterSecrets>) -> Self {
         let mut known = BTreeSet::new();
         for secrets in all {
-            // A log has a key line by line, or with its ends of lines written out.
+            // Match each line separately: a log splits a PEM key into lines or escapes its
+            // newlines.
             let values = secrets.values();
             let lines = values.flat_map(|secret| secret.expose().lines().map(str::trim));
             known.extend(lines.map(str::to_owned));
-            // What programs send in a header.
+            // Also match the base64 form that is sent in an HTTP Basic authentication header.
             let basic =
                 |name: &str, password: &str| BASE64.encode(format!("{name}:{password}").as_bytes());
             let users = secrets.users();
@@ -38,7 +40,7 @@ impl Scrubber {
         Self { known }
     }
 
-    /// The text with `<redacted>` in place of every secret known.
+    /// Returns `text` with every known secret replaced by `<redacted>`.
     #[must_use]
     pub fn scrub(&self, mut text: String) -> String {
         for secret in &self.known {

@@ -1,64 +1,65 @@
-//! The valid form of the cluster's secrets.
+//! The validated form of a `ClusterSecrets` document: CAs, keys, tokens and credentials.
 
 use std::collections::BTreeMap;
 
 use machine_pki::{Authority, AuthorityKind, Secret};
 
-/// The group (O=) of a machine's own certificate, on whichever role.
+/// The organization (`O=`) in a machine's own certificate. It is the same for all roles.
 pub const MACHINE_GROUP: &str = "machined:node";
 
-/// The cluster's secrets as one machine holds them. Built only by [`crate::read`] and
-/// [`crate::read_secrets`].
+/// The cluster secrets that one machine holds. Only [`crate::read`] and [`crate::read_secrets`]
+/// construct this type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterSecrets {
-    /// The authority of the machine API.
+    /// The CA of the machine API.
     pub machine_ca: CaPair,
-    /// The authority of the Kubernetes API; there unless the machine is of role `etcd`.
+    /// The CA of the Kubernetes API. Present unless the machine's role is `etcd`.
     pub kubernetes_ca: Option<CaPair>,
-    /// The authority of etcd; on a control plane machine there unless etcd is external, always on one of
-    /// role `etcd`, never on a worker.
+    /// The etcd CA. Present on `etcd` machines, and on control planes unless etcd is external.
+    /// Workers never have it.
     pub etcd_ca: Option<CaPair>,
-    /// What API servers show an external etcd; on a control plane machine there if etcd is external,
-    /// never on a worker.
+    /// The API server's client credentials for an external etcd. Present on control planes if etcd
+    /// is external. Workers never have them.
     pub external_etcd: Option<EtcdClient>,
-    /// The authority of aggregation clients; on control plane machines alone.
+    /// The CA for the client certificates of the API aggregation layer. Only control planes have
+    /// it.
     pub front_proxy_ca: Option<CaPair>,
-    /// The key pair of service account tokens; as `front_proxy_ca`.
+    /// The key pair that signs service account tokens. Only control planes have it.
     pub service_account: Option<ServiceAccount>,
-    /// What a worker is known by at first; never on any other machine.
+    /// A worker's initial machine API certificate and key. Other roles never have one.
     pub machine_identity: Option<MachineIdentity>,
-    /// The token new nodes first speak to the cluster with.
+    /// The Kubernetes bootstrap token with which new nodes first authenticate to the cluster.
     pub bootstrap_token: Option<Secret>,
-    /// What encrypts Kubernetes Secrets inside etcd; on control plane machines alone.
+    /// The keys that encrypt Kubernetes Secrets at rest in etcd. Only control planes have them.
     pub encryption: EncryptionKeys,
-    /// Who nodes are to registries, by host; never on a machine of role `etcd`.
+    /// Container registry credentials, by registry host. Empty on machines with the role `etcd`.
     pub registries: BTreeMap<String, RegistryClient>,
-    /// Who machines are to their proxy.
+    /// The credentials for the outgoing HTTP proxy.
     pub proxy: Option<User>,
-    /// Who machines are to the storage of etcd's copies: the key's id, and its secret; never on a worker.
+    /// The S3 access key ID and secret key for uploading etcd backups. Workers never have them.
     pub backup_store: Option<User>,
 }
 
-/// Keys of Kubernetes Secrets inside etcd, each base64 of 32 bytes.
+/// The keys that encrypt Kubernetes Secrets at rest in etcd. Each key is 32 bytes, base64-encoded.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct EncryptionKeys {
-    /// What they are written with; without it they are written as they are.
+    /// The key that encrypts newly written Secrets. If `None`, Secrets are stored unencrypted.
     pub key: Option<Secret>,
-    /// What they will be written with next. It can be read with already.
+    /// The upcoming key of a key rotation. It is already used for decryption.
     pub next: Option<Secret>,
-    /// What they were written with before, and may still be.
+    /// The key before the last rotation. Some Secrets may still be encrypted with it.
     pub previous: Option<Secret>,
 }
 
 impl EncryptionKeys {
-    /// All that Secrets are read with.
+    /// Returns every key that is used for decryption: the current, next and previous key.
     pub fn all(&self) -> impl Iterator<Item = &Secret> {
         [&self.key, &self.next, &self.previous]
             .into_iter()
             .flatten()
     }
 
-    /// Whether Secrets can be read with these that are written with the others.
+    /// Whether these keys can decrypt Secrets that were written with the current key of `others`.
     #[must_use]
     pub fn read_what_is_written_with(&self, others: &Self) -> bool {
         let written = others.key.as_ref();
@@ -66,64 +67,64 @@ impl EncryptionKeys {
     }
 }
 
-/// A name and its password.
+/// A username and password, or an S3 access key ID and secret key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct User {
-    /// The name.
     pub username: String,
-    /// The password.
     pub password: Secret,
 }
 
-/// Who nodes are to a registry.
+/// The credentials with which nodes authenticate to one container registry.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RegistryClient {
-    /// By name.
+    /// The username and password for the registry.
     pub user: Option<User>,
-    /// By a client certificate and its key, PEM.
+    /// A TLS client certificate and its private key, both in PEM format.
     pub certificate: Option<(String, Secret)>,
 }
 
-/// A certificate authority, with its key where the machine may sign.
+/// A CA certificate, with the private key if this machine is allowed to sign.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CaPair {
-    /// The certificate, PEM.
+    /// The CA certificate in PEM format.
     pub certificate: String,
-    /// The private key, PEM; always there on a machine that may sign, never on a worker.
+    /// The CA's private key in PEM format. Always present on machines that sign certificates, never
+    /// on workers.
     pub key: Option<Secret>,
 }
 
-/// What makes a client of an etcd that somebody else runs.
+/// The TLS credentials for connecting to an external etcd cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EtcdClient {
-    /// The certificate of the authority that vouches for its servers, PEM.
+    /// The CA certificate that verifies the etcd servers, in PEM format.
     pub ca: String,
-    /// The client certificate, PEM.
+    /// The client certificate in PEM format.
     pub certificate: String,
-    /// The private key, PEM.
+    /// The client's private key in PEM format.
     pub key: Secret,
 }
 
-/// A worker's certificate in its own name, with its key.
+/// The certificate and private key that identify one worker on the machine API.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MachineIdentity {
-    /// The certificate, PEM, for serving the machine API and for asking control planes.
+    /// The certificate in PEM format. The worker uses it to serve the machine API and to call
+    /// control planes.
     pub certificate: String,
-    /// The private key, PEM.
+    /// The private key in PEM format.
     pub key: Secret,
 }
 
-/// The key pair of service account tokens.
+/// The key pair that signs and verifies service account tokens.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServiceAccount {
-    /// The private key, PEM; always there on a control plane machine.
+    /// The private key in PEM format. Always present on control planes.
     pub key: Option<Secret>,
-    /// The public key, PEM.
+    /// The public key in PEM format.
     pub public: String,
 }
 
 impl ClusterSecrets {
-    /// The certificate, and the key where the machine may sign, of one authority.
+    /// Returns the CA of the given kind, or `None` if this machine does not hold that CA.
     #[must_use]
     pub fn ca(&self, kind: AuthorityKind) -> Option<&CaPair> {
         match kind {
@@ -134,13 +135,15 @@ impl ClusterSecrets {
         }
     }
 
-    /// One authority, ready to sign; none on a worker.
+    /// Loads the CA of the given kind for signing. Returns `None` if the machine lacks the CA key,
+    /// as workers do.
     #[must_use]
     pub fn authority(&self, kind: AuthorityKind) -> Option<Authority> {
         let pair = self.ca(kind)?;
         Authority::from_pem(kind, &pair.certificate, pair.key.as_ref()?).ok()
     }
-    /// Everything here that nobody else may know.
+    /// Returns every confidential value: private keys, the bootstrap token, encryption keys and
+    /// passwords.
     pub fn values(&self) -> impl Iterator<Item = &Secret> {
         let authorities = [
             Some(&self.machine_ca),
@@ -168,7 +171,7 @@ impl ClusterSecrets {
             .chain(passwords)
     }
 
-    /// Who machines are to registries, to their proxy and to the store of their backups, by name.
+    /// Returns the username and password pairs for registries, the proxy and the backup store.
     pub(crate) fn users(&self) -> impl Iterator<Item = &User> {
         let registries = self.registries.values();
         let registries = registries.filter_map(|client| client.user.as_ref());

@@ -10,16 +10,18 @@ use crate::yaml::{self, Body, Node};
 
 const USE_CONFIG: &str = "set the network in machine.network of the MachineConfig instead";
 
-/// Whether the text looks like cloud-init's network config of version 1.
+/// Whether the input looks like a cloud-init `network-config` of version 1.
 #[must_use]
 pub fn is_seed_network(bytes: &[u8]) -> bool {
     parse(bytes).is_ok_and(|root| version(&root) == Some("1") && root.get("config").is_some())
 }
 
-/// Reads physical NICs with static or DHCP addresses, their routes, and DNS servers.
+/// Parses a cloud-init `network-config`: physical NICs with static or DHCP addresses, their routes,
+/// and DNS servers.
 ///
 /// # Errors
-/// Names the first value that is invalid or not supported. A network is never applied in part.
+///
+/// Returns the first value that is invalid or unsupported. A network is never applied partially.
 pub fn read_seed_network(bytes: &[u8]) -> Result<Network, Problems> {
     network(&parse(bytes)?).map_err(|problem| Problems::new(vec![problem], 0))
 }
@@ -32,7 +34,7 @@ fn parse(bytes: &[u8]) -> Result<Node, Problems> {
     }
     let root = documents
         .first()
-        .ok_or_else(|| Problems::whole_input("is empty", USE_CONFIG))?;
+        .ok_or_else(|| Problems::whole_input("the network-config file is empty", USE_CONFIG))?;
     Ok(root.get("network").unwrap_or(root).clone())
 }
 
@@ -58,7 +60,7 @@ fn network(root: &Node) -> Result<Network, Problem> {
             _ => {
                 return Err(problem(
                     kind,
-                    "only the types physical and nameserver are supported",
+                    "only network-config entries of type physical and nameserver are supported",
                     USE_CONFIG,
                 ));
             }
@@ -94,7 +96,7 @@ fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
                 return Err(problem(
                     kind,
                     "unknown subnet type",
-                    "use static, static6, dhcp4, dhcp6 or ipv6_slaac",
+                    "use one of the subnet types static, static6, dhcp4, dhcp6 or ipv6_slaac",
                 ));
             }
         }
@@ -105,7 +107,7 @@ fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
             network,
         )?;
     }
-    // Without DHCP the two families keep the defaults of a machine config.
+    // Without DHCP, `dhcp_ipv4` and `dhcp_ipv6` keep the same defaults as in a machine config.
     if ipv4 || ipv6 {
         (interface.dhcp, interface.dhcp_ipv4, interface.dhcp_ipv6) = (true, ipv4, ipv6);
     }
@@ -113,7 +115,8 @@ fn physical(entry: &Node, network: &mut Network) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The MAC address is preferred, because cloud-init renames a NIC to `name`, and the agent does not.
+/// Selects the NIC by MAC address if the entry has one. cloud-init renames a NIC to `name`, but the
+/// agent does not.
 fn selector(entry: &Node) -> Result<InterfaceSelector, Problem> {
     if let Some(node) = optional(entry, "mac_address") {
         let mac = node.text().unwrap_or_default().to_ascii_lowercase();
@@ -123,7 +126,7 @@ fn selector(entry: &Node) -> Result<InterfaceSelector, Problem> {
             return Err(problem(
                 node,
                 "invalid MAC address",
-                "write it like 52:54:00:12:34:56",
+                "write a MAC address such as 52:54:00:12:34:56",
             ));
         }
         return Ok(InterfaceSelector::HardwareAddress(mac));
@@ -144,7 +147,7 @@ fn selector(entry: &Node) -> Result<InterfaceSelector, Problem> {
 fn mtu(node: &Node) -> Result<u32, Problem> {
     let mtu = node.text().and_then(|text| text.parse().ok());
     mtu.filter(|mtu| (576..=65535).contains(mtu))
-        .ok_or_else(|| problem(node, "invalid MTU", "use 576 to 65535"))
+        .ok_or_else(|| problem(node, "invalid MTU", "use an MTU between 576 and 65535"))
 }
 
 fn routes(subnet: &Node, interface: &mut Interface) -> Result<(), Problem> {
@@ -204,13 +207,13 @@ fn dns(
             continue;
         }
         check_subdomain(&domain)
-            .map_err(|_| problem(node, "invalid search domain", "write it like example.com"))?;
+            .map_err(|_| problem(node, "invalid search domain", "write a domain such as example.com"))?;
         network.search_domains.push(domain);
     }
     Ok(())
 }
 
-/// Reads `key` in CIDR form, or as an address with a `netmask` or `prefix` beside it.
+/// Parses `key` in CIDR notation, or as an address with a separate `netmask` or `prefix` field.
 fn range(entry: &Node, key: &str) -> Result<IpNet, Problem> {
     let node = required(entry, key)?;
     if let Some(range) = node.text().and_then(|text| text.parse().ok()) {
@@ -223,15 +226,15 @@ fn range(entry: &Node, key: &str) -> Result<IpNet, Problem> {
     let length = length.or_else(|| ipnet::ip_mask_to_prefix(text.parse().ok()?).ok());
     length
         .and_then(|length| IpNet::new(ip, length).ok())
-        .ok_or_else(|| problem(mask, "invalid netmask", "write it like 255.255.255.0 or 24"))
+        .ok_or_else(|| problem(mask, "invalid netmask", "write a netmask such as 255.255.255.0, or a prefix length such as 24"))
 }
 
 fn address(node: &Node) -> Result<IpAddr, Problem> {
     let address = node.text().and_then(|text| text.parse().ok());
-    address.ok_or_else(|| problem(node, "invalid IP address", "write it like 192.0.2.11"))
+    address.ok_or_else(|| problem(node, "invalid IP address", "write an IP address such as 192.0.2.11"))
 }
 
-/// cloud-init accepts a single value in place of a list.
+/// Returns the node's list entries. Like cloud-init, accepts a single value in place of a list.
 fn list(node: Option<&Node>) -> &[Node] {
     match node {
         Some(Node {
@@ -249,7 +252,7 @@ fn optional<'a>(entry: &'a Node, key: &str) -> Option<&'a Node> {
 
 fn required<'a>(entry: &'a Node, key: &str) -> Result<&'a Node, Problem> {
     optional(entry, key)
-        .ok_or_else(|| problem(entry, &format!("{key} is missing"), "add it to this entry"))
+        .ok_or_else(|| problem(entry, &format!("{key} is missing"), "add the missing key to this entry"))
 }
 
 fn problem(at: &Node, message: &str, hint: &str) -> Problem {

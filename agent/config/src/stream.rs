@@ -1,4 +1,5 @@
-//! The documents of one input: which kinds there are, and that each is there once.
+//! Splits a multi-document YAML input by `kind`, and checks that each kind is known and occurs only
+//! once.
 
 use crate::document::{API_VERSION, CLUSTER_SECRETS, MACHINE_CONFIG};
 use crate::foreign_files;
@@ -8,10 +9,10 @@ use crate::report::Report;
 use crate::suggest::nearest;
 use crate::yaml::{self, Body, Node};
 
-/// The documents of one input, sorted by kind.
+/// The YAML documents of one input, indexed by `kind`.
 pub(crate) struct Stream {
     documents: Vec<(&'static str, Node)>,
-    /// What is wrong with the stream so far.
+    /// The problems found in the input so far.
     pub(crate) problems: Vec<Problem>,
     left_out: usize,
 }
@@ -24,7 +25,7 @@ impl Stream {
             left_out: 0,
         };
         for node in yaml::parse(text, &mut stream.problems) {
-            // What stands between two --- and says nothing.
+            // Skip empty documents between two `---` markers.
             if !node.is_nothing() {
                 stream.sort(node);
             }
@@ -35,14 +36,14 @@ impl Stream {
     fn sort(&mut self, node: Node) {
         if !matches!(node.body, Body::Map(_)) {
             let message = format!(
-                "a document must be a mapping, but this is {}",
+                "a YAML document must be a mapping, but this one is {}",
                 node.describe()
             );
-            let hint = format!("start with apiVersion: {API_VERSION}");
+            let hint = format!("start the document with apiVersion: {API_VERSION}");
             return self.problem(&node, Fault::new(message).hint(hint));
         }
         if let Some(fault) = foreign_files::of(&node) {
-            // Of several documents of one tool's the first says enough.
+            // If several documents belong to the same other tool, report only the first.
             let known = self.problems.iter().any(|one| one.message == fault.message);
             if !known {
                 self.problem(&node, fault);
@@ -61,19 +62,19 @@ impl Stream {
             .to_owned();
         let kinds = [MACHINE_CONFIG, CLUSTER_SECRETS];
         let known = kinds.into_iter().find(|known| *known == kind);
-        // A document that only forgot its version is still worth judging, and the walk reports it;
-        // one of another version has other rules.
+        // A document that only lacks `apiVersion` is still validated, and the schema walk reports
+        // the missing key. A document with another `apiVersion` follows other rules and is skipped.
         if version != API_VERSION && !(version.is_empty() && known.is_some()) {
             let fault = if version.is_empty() {
-                Fault::new("has no apiVersion")
+                Fault::new("the document has no apiVersion")
             } else {
-                Fault::new(format!("has apiVersion {}", quote(version)))
+                Fault::new(format!("unsupported apiVersion {}", quote(version)))
             };
             let at = node.get("apiVersion").unwrap_or(&node);
             self.at(
                 at,
                 "apiVersion",
-                fault.hint(format!("this build reads {API_VERSION}")),
+                fault.hint(format!("the supported apiVersion is {API_VERSION}")),
             );
             if !version.is_empty() {
                 return;
@@ -81,11 +82,11 @@ impl Stream {
         }
         let Some(known) = known else {
             let fault = match kind.as_str() {
-                "" => Fault::new("has no kind").hint(format!("one of {}", kinds.join(", "))),
-                kind => Fault::new(format!("has kind {}", quote(kind))).hint(
+                "" => Fault::new("the document has no kind").hint(format!("set kind to one of {}", kinds.join(", "))),
+                kind => Fault::new(format!("unknown document kind {}", quote(kind))).hint(
                     match nearest(kind, kinds.into_iter()) {
                         Some(near) => format!("did you mean {near}?"),
-                        None => format!("one of {}", kinds.join(", ")),
+                        None => format!("set kind to one of {}", kinds.join(", ")),
                     },
                 ),
             };
@@ -94,10 +95,10 @@ impl Stream {
         };
         if let Some((_, first)) = self.documents.iter().find(|(kind, _)| *kind == known) {
             let message = format!(
-                "is a second {known} document, the first is on line {}",
+                "duplicate {known} document; the first one is on line {}",
                 first.place.line
             );
-            return self.problem(&node, Fault::new(message).hint("keep one of them"));
+            return self.problem(&node, Fault::new(message).hint("keep only one document of each kind"));
         }
         self.documents.push((known, node));
     }
@@ -110,7 +111,7 @@ impl Stream {
         Some(self.documents.remove(index).1)
     }
 
-    /// Takes problems that make a document useless, and says whether there are none.
+    /// Records problems that make a document unusable. Returns `true` if there are none.
     pub(crate) fn accepts(&mut self, problems: Vec<Problem>) -> bool {
         let none = problems.is_empty();
         self.problems.extend(problems);

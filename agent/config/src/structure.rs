@@ -1,7 +1,8 @@
-//! Walks a tree beside its schema: unknown, missing and doubled keys, wrong kinds of value.
+//! Checks a YAML tree against the JSON Schema: unknown, missing and duplicate keys, and values of
+//! the wrong type.
 //!
-//! What is wrong is reported and replaced by a placeholder, so that the rules can still judge all
-//! the rest of the document and every problem comes out in one answer.
+//! An invalid value is reported and replaced by a placeholder. The validation rules can then check
+//! the rest of the document, so that all problems are reported at once.
 
 mod placeholder;
 mod scalars;
@@ -23,18 +24,19 @@ use crate::suggest::{nearest, place_of};
 use crate::typography;
 use crate::yaml::{Body, Key, Node, Place};
 
-/// How many entries a list or map of the format may have.
+/// The maximum number of entries in a list or mapping of a config.
 const MOST_ENTRIES: usize = 1000;
 
-/// What the walk found out.
+/// The result of checking a document against its schema.
 pub(crate) struct Structure {
-    /// The document as JSON that always fits its serde type.
+    /// The document as JSON. Invalid values are replaced by placeholders, so it always
+    /// deserializes.
     pub(crate) value: Value,
-    /// The bytes of every secret value.
+    /// The byte ranges of all secret values in the input.
     pub(crate) secrets: Vec<Range<usize>>,
 }
 
-/// Walks one document of a known kind.
+/// Checks a document against the schema of `kind`, and adds any problems to `report`.
 pub(crate) fn walk(node: &Node, kind: &str, report: &mut Report<'_>) -> Structure {
     let holds_secrets = kind == crate::document::CLUSTER_SECRETS;
     let mut walk = Walk {
@@ -66,7 +68,8 @@ impl Walk<'_, '_> {
         }
         let schema = resolve(schema);
         if matches!(node.body, Body::Refused) {
-            // The parser's layer said why; only keep rules away from it.
+            // The YAML parser already reported this value. Only exclude it from the validation
+            // rules.
             self.report.silence(path);
             return None;
         }
@@ -93,7 +96,7 @@ impl Walk<'_, '_> {
         }
         let message = format!("must be {wanted}, but is {}", node.describe());
         let hint = if node.is_nothing() {
-            "give it a value or remove the key"
+            "set a value or remove the key"
         } else {
             hint
         };
@@ -159,14 +162,14 @@ impl Walk<'_, '_> {
                 let about = about(schema);
                 let place = self.report.place(path);
                 self.report
-                    .broken(place, &child, Fault::new("is missing").hint(about));
+                    .broken(place, &child, Fault::new("required field is missing").hint(about));
             }
             object.insert(name.to_owned(), placeholder(schema));
         }
         Some(Value::Object(object))
     }
 
-    /// The entries without those whose key came before; they are reported.
+    /// Reports duplicate keys, and returns the entries with only the first occurrence of each key.
     fn distinct<'n>(
         &mut self,
         entries: &'n [(Key, Node)],
@@ -184,8 +187,8 @@ impl Walk<'_, '_> {
                     distinct.push((name, key.place, child));
                 }
                 Some(line) => {
-                    let fault = Fault::new(format!("is written twice, first on line {line}"))
-                        .hint("remove one of them");
+                    let fault = Fault::new(format!("duplicate key; the first one is on line {line}"))
+                        .hint("remove one of the duplicate keys");
                     let path = self.shown(name, path);
                     self.report.push(key.place, &path, fault);
                 }
@@ -194,7 +197,7 @@ impl Walk<'_, '_> {
         distinct
     }
 
-    /// Reports an unknown key; gives the known one that was probably meant.
+    /// Reports an unknown key. Returns the known key that was probably intended, if any.
     fn unknown(
         &mut self,
         key: &str,
@@ -204,36 +207,37 @@ impl Walk<'_, '_> {
     ) -> Option<String> {
         if self.report.is_full() {
             self.report
-                .push(place, path, Fault::new("is not a known field"));
+                .push(place, path, Fault::new("unknown field"));
             return None;
         }
         let names = || known.keys().map(String::as_str);
-        // What most others call it.
+        // Most other tools call this field `dns`.
         let near = match key {
             "dns" if known.contains_key("nameservers") => Some("nameservers"),
             _ => nearest(key, names()),
         };
         let near = near.map(str::to_owned);
         let hint = if key == "<<" {
-            "merge keys are not read; write the values out".to_owned()
+            "YAML merge keys (<<) are not supported; write the values out".to_owned()
         } else if let Some(instead) = foreign_names::instead(key, &path.to_string()) {
             instead.to_owned()
         } else if let Some(near) = &near {
             format!("did you mean {near}?")
         } else if let Some(place) = place_of(self.kind, key) {
-            format!("it belongs into {place}")
+            format!("this field belongs under {place}")
         } else {
-            format!("known here: {}", names().collect::<Vec<_>>().join(", "))
+            format!("valid fields: {}", names().collect::<Vec<_>>().join(", "))
         };
         let path = self.shown(key, path);
         let fault = typography::fault(key);
-        let fault = fault.unwrap_or_else(|| Fault::new("is not a known field").hint(hint));
+        let fault = fault.unwrap_or_else(|| Fault::new("unknown field").hint(hint));
         self.report.push(place, &path, fault);
         near
     }
 
-    /// The path of a key nobody knows. Among secrets a slip of indentation can turn a secret into
-    /// a key, so there only what is surely a word is shown.
+    /// Returns the path to print for an unknown or duplicate key. In a secrets document, wrong
+    /// indentation can turn a secret into a key, so anything but a short alphabetic word is printed
+    /// as `?`.
     fn shown(&self, key: &str, path: &Path) -> Path {
         let word = key.len() <= 24 && key.bytes().all(|byte| byte.is_ascii_alphabetic());
         path.key(if self.holds_secrets && !word {
@@ -243,11 +247,12 @@ impl Walk<'_, '_> {
         })
     }
 
-    /// Rules may compare every entry with every other; this keeps that cheap.
+    /// Reports a collection with more than `MAX_ENTRIES` entries and returns `false`. The limit
+    /// keeps rules cheap that compare every pair of entries.
     fn few(&mut self, entries: usize, path: &Path) -> bool {
         if entries > MOST_ENTRIES {
-            let fault = Fault::new(format!("has {entries} entries"));
-            let hint = format!("at most {MOST_ENTRIES} are read");
+            let fault = Fault::new(format!("too many entries: {entries}"));
+            let hint = format!("at most {MOST_ENTRIES} entries are allowed");
             let place = self.report.place(path);
             self.report.broken(place, path, fault.hint(hint));
         }
@@ -265,7 +270,7 @@ impl Walk<'_, '_> {
                 node,
                 path,
                 "a list",
-                "write each entry on a line below, after \"- \"",
+                "write each list entry on its own line, starting with \"- \"",
             );
             return None;
         };
@@ -274,14 +279,16 @@ impl Walk<'_, '_> {
         }
         let items = &schema["items"];
         let entries = entries.iter().enumerate().map(|(index, entry)| {
-            // A placeholder rather than a gap: paths of the entries after it must stay true.
+            // Keep a placeholder for an invalid entry, so that later entries keep their indexes in
+            // error paths.
             let value = self.value(entry, items, &path.index(index));
             value.unwrap_or_else(|| placeholder(items))
         });
         Some(Value::Array(entries.collect()))
     }
 
-    /// A mapping in the place of a list, each entry of which has a name and a value.
+    /// Converts a `name: value` mapping into the list of name and value objects that the schema
+    /// expects.
     fn pairs(&mut self, entries: &[(Key, Node)], fields: [&str; 2], path: &Path) -> Option<Value> {
         if !self.few(entries.len(), path) {
             return None;
@@ -298,7 +305,7 @@ impl Walk<'_, '_> {
         Some(Value::Array(list))
     }
 
-    /// Text is taken as written, also when it looks like a number: `1.20` stays "1.20".
+    /// Returns a string exactly as written, even if it looks like a number: `1.20` stays "1.20".
     fn text(&mut self, node: &Node, path: &Path) -> Option<String> {
         match node.text() {
             Some(text) if !node.is_nothing() => {
@@ -308,14 +315,14 @@ impl Walk<'_, '_> {
                 Some(text.to_owned())
             }
             _ => {
-                let hint = "write a single value; a text of several lines comes after |";
+                let hint = "write a single value; start a multi-line string with |";
                 self.wrong(node, path, "text", hint);
                 None
             }
         }
     }
 
-    /// A value of any shape, typed by YAML 1.2's core rules.
+    /// Converts a value that has no schema. Scalar types follow the YAML 1.2 core schema.
     fn free(&mut self, node: &Node, path: &Path) -> Option<Value> {
         match &node.body {
             Body::Refused => None,
@@ -329,7 +336,7 @@ impl Walk<'_, '_> {
             Body::Scalar { text, plain: true } => {
                 let value = plain(text);
                 if value.is_none() {
-                    let fault = Fault::new("is not a number JSON can hold").hint("quote it");
+                    let fault = Fault::new("this number cannot be represented in JSON").hint("put the value in quotes");
                     self.report.broken(node.place, path, fault);
                 }
                 value
@@ -365,14 +372,14 @@ fn required(schema: &Value) -> impl Iterator<Item = &str> {
     names.into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// The first sentence of a field's description.
+/// Returns the first sentence of a field's schema description, for use as a hint.
 fn about(schema: &Value) -> String {
     let described = schema
         .get("description")
         .or_else(|| resolve(schema).get("description"));
     let text = described
         .and_then(Value::as_str)
-        .unwrap_or("it is required");
+        .unwrap_or("this field is required");
     let flat = text.split_whitespace().collect::<Vec<_>>().join(" ");
     flat.split(". ")
         .next()

@@ -1,12 +1,12 @@
-//! "Did you mean": the known word nearest to an unknown one.
+//! Finds "did you mean" suggestions for misspelled or misplaced fields and values.
 
 use serde_json::Value;
 
 use crate::schema::{definitions, resolve};
 
-/// The candidate a reader probably meant, if one is near enough.
+/// Returns the candidate that is most similar to `word`, or `None` if none is similar enough.
 pub fn nearest<'c>(word: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
-    // Edit distance is quadratic; no field is named like this.
+    // Edit distance takes quadratic time, and no field name is this long.
     if word.len() > 64 {
         return None;
     }
@@ -30,12 +30,14 @@ pub fn nearest<'c>(word: &str, candidates: impl Iterator<Item = &'c str>) -> Opt
         .map(|(_, candidate)| candidate)
 }
 
-/// `address` for `addresses`, `labels` for `nodeLabels`, `master` is nobody's.
+/// Whether `wanted` is a prefix or suffix of `candidate`, such as `address` of `addresses` or
+/// `labels` of `nodeLabels`. Words shorter than four bytes never match.
 fn extends(wanted: &str, candidate: &str) -> bool {
     wanted.len() >= 4 && (candidate.starts_with(wanted) || candidate.ends_with(wanted))
 }
 
-/// The part of a document that knows a field of this name, if exactly one does.
+/// Returns the path of the config section that has a field named `field`, if exactly one section
+/// has it.
 pub(crate) fn place_of(kind: &str, field: &str) -> Option<String> {
     let mut places = Vec::new();
     collect(&definitions()[kind], field, "", 0, &mut places);
@@ -46,7 +48,7 @@ pub(crate) fn place_of(kind: &str, field: &str) -> Option<String> {
 }
 
 fn collect(schema: &Value, field: &str, path: &str, depth: usize, places: &mut Vec<String>) {
-    // The document types are not recursive; the limit keeps a future slip from hanging.
+    // The document types are not recursive. The depth limit prevents a hang if that ever changes.
     let Some(fields) = resolve(schema).get("properties").and_then(Value::as_object) else {
         return;
     };

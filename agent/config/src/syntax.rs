@@ -1,5 +1,6 @@
-//! Documents below their meaning: trees that know where everything was written, paths into them, and a writer. Importers read other
-//! tools' files with them, under the same limits and with the same messages as configs.
+//! The YAML layer without validation: trees with source positions, paths into those trees, and a
+//! writer. The importers use it to read other tools' files with the same limits and error messages
+//! as machine configs.
 
 use serde_json::Value;
 
@@ -14,7 +15,8 @@ pub use crate::suggest::nearest;
 pub use crate::write::Writer;
 pub use crate::yaml::{Body, Key, Node, Place, parse_resolved};
 
-/// The `MachineConfig` document of a stream, with its short forms written out. No rule is asked.
+/// Returns the input's `MachineConfig` document as JSON with shorthand forms expanded. No
+/// validation rules are run.
 pub fn machine_document(text: &str) -> Option<Value> {
     let node = Stream::parse(text).take(MACHINE_CONFIG)?;
     let mut report = Report::new(&node, true);

@@ -1,11 +1,12 @@
-//! Characters that programs put into what people type: they look right, and are none of the value.
+//! Detects typographic quotes and invisible characters, which get into a config when text is pasted
+//! from word processors or chat tools.
 
 use crate::problem::Fault;
 
-/// What word processors and chats make of quotes.
+/// The typographic quotes that word processors and chat tools substitute for straight quotes.
 const QUOTES: &str = "“”„‟«»‘’‚‛";
 
-/// Blanks that are none to a program, and characters that nobody sees.
+/// Unicode spaces that parsers do not treat as whitespace, and invisible characters.
 const UNSEEN: [std::ops::RangeInclusive<char>; 9] = [
     '\u{a0}'..='\u{a0}',
     '\u{ad}'..='\u{ad}',
@@ -18,16 +19,17 @@ const UNSEEN: [std::ops::RangeInclusive<char>; 9] = [
     '\u{1680}'..='\u{1680}',
 ];
 
-/// What is wrong with a word that somebody typed elsewhere. Texts of several lines, and objects on one, are not asked: they are
-/// whole files, where people may write what they like.
+/// Returns an error if `text` is enclosed in typographic quotes or contains an invisible character.
+/// Multi-line text and one-line objects are not checked, because they are embedded files that may
+/// contain anything.
 pub(crate) fn fault(text: &str) -> Option<Fault> {
     if text.is_ascii() || text.contains(['\n', '{']) {
         return None;
     }
     let quote = |c: char| QUOTES.contains(c);
     if text.starts_with(quote) && text.ends_with(quote) {
-        let fault = Fault::new("is in typographic quotes, which would be part of it");
-        return Some(fault.hint("write straight ones: \" or '"));
+        let fault = Fault::new("is enclosed in typographic quotes, which YAML treats as part of the value");
+        return Some(fault.hint("use straight quotes: \" or '"));
     }
     let unseen = |c: &char| UNSEEN.iter().any(|range| range.contains(c));
     let (index, found) = text.chars().enumerate().find(|(_, c)| unseen(c))?;
@@ -37,10 +39,10 @@ pub(crate) fn fault(text: &str) -> Option<Fault> {
     };
     let number = u32::from(found);
     let fault = Fault::new(format!(
-        "has {what} (U+{number:04X}) at position {}",
+        "contains {what} (U+{number:04X}) at position {}",
         index + 1
     ));
-    Some(fault.hint("type it anew"))
+    Some(fault.hint("retype the text instead of pasting it"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! What is valid, and seldom what was meant. Nothing is refused for it.
+//! Warnings about settings that are valid but probably unintended. A warning never causes a config
+//! to be rejected.
 
 mod host;
 mod network;
@@ -15,11 +16,11 @@ use crate::machine::MachineConfig;
 use crate::rules::POST_QUANTUM;
 use crate::types::{Component, Endpoint, KubernetesVersion, ProxyMode, Role, is_link_local};
 
-/// What a config's author should know.
+/// Returns a warning message for each setting in `config` that is valid but probably unintended.
 #[must_use]
 pub fn warnings(config: &MachineConfig) -> Vec<String> {
     let endpoints = config.external_etcd().unwrap_or_default();
-    // One may be a load balancer's, or a name of all.
+    // A single endpoint is fine: it may be a load balancer, or a DNS name for all members.
     let own = config.etcd_members().unwrap_or_default();
     let count = members(endpoints.len() + own.len());
     let more = [
@@ -48,7 +49,9 @@ pub fn warnings(config: &MachineConfig) -> Vec<String> {
         .collect()
 }
 
-/// Every machine asks there, and an API server listens on one port alone. A single machine may do with less.
+/// Warns if the control plane endpoint is a local address, or points to a control plane on a port
+/// other than 6443. These are only warnings because a single-node cluster may not need a working
+/// endpoint.
 fn endpoint(config: &MachineConfig) -> Option<String> {
     let endpoint = config.control_plane_endpoint();
     let ip = endpoint.ip();
@@ -58,7 +61,7 @@ fn endpoint(config: &MachineConfig) -> Option<String> {
     };
     if own {
         return Some(format!(
-            "cluster.controlPlaneEndpoint {endpoint} leads each machine to itself: no other would join there"
+            "cluster.controlPlaneEndpoint {endpoint} points each machine to itself, so no other machine can join the cluster"
         ));
     }
     let shared = config.virtual_ip().map(|shared| shared.address);
@@ -70,13 +73,15 @@ fn endpoint(config: &MachineConfig) -> Option<String> {
     };
     (ip.is_some_and(ours) && endpoint.port() != Endpoint::DEFAULT_PORT).then(|| {
         format!(
-            "cluster.controlPlaneEndpoint {endpoint}: control planes serve the API on {} alone",
+            "cluster.controlPlaneEndpoint {endpoint} has the wrong port: control planes serve the Kubernetes API only on port {}",
             Endpoint::DEFAULT_PORT
         )
     })
 }
 
-/// What control planes share and serve is of a family that they have. They may have both, and be named by one.
+/// Warns if the virtual IP or the service subnet is in an IP family that `cluster.controlPlanes`
+/// does not have. This is not an error, because dual-stack control planes may be listed by only one
+/// address.
 fn family(config: &MachineConfig) -> Option<String> {
     let known = config.control_planes();
     let shared = config.virtual_ip().map(|shared| shared.address);
@@ -90,7 +95,7 @@ fn family(config: &MachineConfig) -> Option<String> {
     .into_iter()
     .find_map(|(name, ip)| Some((name, ip.filter(strange)?)))?;
     Some(format!(
-        "cluster.{name} ({ip}) is of another family than cluster.controlPlanes: they need an address of it too"
+        "cluster.{name} ({ip}) is in a different IP family than cluster.controlPlanes: the control planes also need an address in that family"
     ))
 }
 
@@ -111,11 +116,12 @@ fn unbridged(config: &MachineConfig) -> Option<String> {
         .find(|name| off(name))
         .filter(|_| bridge)?;
     Some(format!(
-        "machine.sysctls {name} is 0: pods would not reach services whose pods are on their own machine"
+        "machine.sysctls sets {name} to 0: pods will not reach Services that are backed by pods on the same node"
     ))
 }
 
-/// Routes to other nodes' pods lead through these nodes themselves, not through a router between.
+/// Warns if nodes may be in different subnets. Pod routes use the other node as their next hop, so
+/// there must be no router in between.
 fn apart(config: &MachineConfig) -> Option<String> {
     let routes = config.network_addon().routes_between_nodes() && config.role().has_node();
     let several = [true, false].into_iter().any(|v4| {
@@ -124,24 +130,25 @@ fn apart(config: &MachineConfig) -> Option<String> {
         of_it.count() > 1
     });
     (routes && several).then(|| {
-        "machine.nodeAddress.subnets has several of one family: with the built-in pod network all nodes must share a \
-         link, or pods do not reach each other"
+        "machine.nodeAddress.subnets has several subnets of one IP family: the built-in pod \
+         network needs all nodes on the same layer 2 network, or pods cannot reach each other"
             .to_owned()
     })
 }
 
-/// Control planes hold it beside their own address, whose family is the first that the document names.
+/// Warns if the virtual IP and the node's address are in different IP families. A control plane
+/// adds the virtual IP next to its node address, whose family is the first one in the config.
 fn unheld(config: &MachineConfig) -> Option<String> {
     let shared = config.virtual_ip()?.address;
     let subnets = config.node_ip_subnets().first().map(IpNet::addr);
     let pods = || config.pod_subnets().first().map(IpNet::addr);
     let own = config.kubelet().node_ip.or(subnets).or_else(pods)?;
     (own.is_ipv4() != shared.is_ipv4()).then(|| {
-        format!("cluster.virtualIP ({shared}) is of another family than the node's address: nobody would hold it")
+        format!("cluster.virtualIP ({shared}) is in a different IP family than the node's address: no control plane will hold the virtual IP")
     })
 }
 
-/// The virtual IP is an address of the machines' network, and pods and services have others.
+/// Warns if a virtual IP is inside the pod or service subnet. It must be in the machines' network.
 fn given_away(config: &MachineConfig) -> Option<String> {
     let ranges = [
         ("podSubnet", config.pod_subnets()),
@@ -155,16 +162,16 @@ fn given_away(config: &MachineConfig) -> Option<String> {
         .virtual_ips()
         .find_map(|ip| Some((inside(&ip)?, ip)))?;
     Some(format!(
-        "cluster.virtualIP ({shared}) lies inside cluster.networking.{name}, whose addresses are given to others"
+        "cluster.virtualIP ({shared}) is inside cluster.networking.{name}, so the same address may be assigned to a pod or Service"
     ))
 }
 
-/// Kubernetes takes the mode away in a later version.
+/// Warns about kube-proxy's IPVS mode, which a later Kubernetes version will remove.
 fn outdated(config: &MachineConfig) -> Option<String> {
     let proxy = config.proxy();
     let ipvs = proxy.enabled && proxy.mode == ProxyMode::Ipvs;
     (ipvs && config.kubernetes_version().at_least(35)).then(|| {
-        "cluster.proxy.mode ipvs is deprecated since v1.35, and goes in a later version: nftables takes its place"
+        "cluster.proxy.mode ipvs is deprecated since Kubernetes v1.35 and will be removed in a later version: use nftables instead"
             .to_owned()
     })
 }
@@ -174,19 +181,21 @@ fn last_argument<'a>(component: &'a Component, name: &str) -> Option<&'a str> {
     Some(args.find(|arg| arg.name == name)?.value.as_str())
 }
 
-/// What is written takes the place of the agent's own, and of that one of kubeadm's.
+/// Warns if `enable-admission-plugins` omits `NodeRestriction`. The argument replaces the agent's
+/// default, as it does with kubeadm.
 fn unguarded(config: &MachineConfig) -> Option<String> {
     let plugins = last_argument(config.api_server(), "enable-admission-plugins")?;
     let guarded = plugins
         .split(',')
         .any(|plugin| plugin.trim() == "NodeRestriction");
     (!guarded).then(|| {
-        "cluster.apiServer enable-admission-plugins is without NodeRestriction: one node may speak for all others"
+        "enable-admission-plugins in cluster.apiServer does not include NodeRestriction: any kubelet can modify other nodes and their pods"
             .to_owned()
     })
 }
 
-/// A file that an API server reads before any pod of the cluster could have written it.
+/// Warns if the API server needs a file from a host path. It reads the file at startup, before any
+/// pod could have written it.
 fn unwritten(config: &MachineConfig) -> Option<String> {
     let component = config.api_server();
     let read = [
@@ -202,8 +211,8 @@ fn unwritten(config: &MachineConfig) -> Option<String> {
         Some((flag, field, volume))
     })?;
     Some(format!(
-        "cluster.apiServer {flag} is read from {} of the machine, and nobody has written it before the first start: \
-         cluster.apiServer.{field} holds its text",
+        "{flag} in cluster.apiServer refers to the host path {}, but nothing creates the file \
+         before the API server first starts: put the file's content in cluster.apiServer.{field}",
         volume.host_path
     ))
 }
@@ -215,7 +224,7 @@ fn ungated(config: &MachineConfig) -> Option<String> {
         .split(',')
         .any(|gate| gate.trim() == "IPv6DualStack=true");
     (!gated).then(|| {
-        "cluster.apiServer feature-gates is without IPv6DualStack=true: it does not start with two service ranges"
+        "feature-gates in cluster.apiServer does not include IPv6DualStack=true: the API server will not start with two service subnets"
             .to_owned()
     })
 }
@@ -232,12 +241,12 @@ fn unready_to_shut_down(config: &MachineConfig) -> Option<String> {
         .find(|field| kubelet.contains_key(*field))
         .filter(|_| early)?;
     Some(format!(
-        "machine.kubelet.extraConfig {field}: kubelet 1.20 does not start with it, but for \
-         featureGates: {{GracefulNodeShutdown: true}} beside it"
+        "machine.kubelet.extraConfig sets {field}: kubelet 1.20 will not start unless featureGates: {{GracefulNodeShutdown: true}} is also set"
     ))
 }
 
-/// kubelet is an image's, and no API server may be older than it.
+/// Warns if no supported OS image bundles the configured Kubernetes version. kubelet comes from the
+/// image and must not be newer than the API server.
 fn unheld_version(config: &MachineConfig) -> Option<String> {
     let (version, oldest) = (
         config.configured_version(),
@@ -245,11 +254,12 @@ fn unheld_version(config: &MachineConfig) -> Option<String> {
     );
     let newest = KubernetesVersion::NEWEST_MINOR;
     (config.role().has_node() && !version.at_least(oldest)).then(|| {
-        format!("cluster.kubernetesVersion {version} runs on no supported image: they hold v1.{oldest} to v1.{newest}")
+        format!("cluster.kubernetesVersion {version} is not in any supported OS image: the images contain v1.{oldest} to v1.{newest}")
     })
 }
 
-/// Controllers that all act at once, each on what the others have just changed.
+/// Warns if leader election is off on a cluster with several control planes, whose controllers
+/// would then overwrite each other's changes.
 fn unled(config: &MachineConfig) -> Option<String> {
     let components = [
         ("controllerManager", config.controller_manager()),
@@ -261,57 +271,59 @@ fn unled(config: &MachineConfig) -> Option<String> {
     };
     let (name, _) = components.iter().find(|(_, component)| off(component))?;
     (config.control_planes().len() > 1).then(|| {
-        format!("cluster.{name} has leader-elect false, and there are several control planes: all would act at once")
+        format!("cluster.{name} sets leader-elect to false, but there are several control planes: all instances will be active at once")
     })
 }
 
-/// A machine of role `etcd` that nobody would look for. One that asks DHCP may get any address.
+/// Warns if a machine with the role `etcd` is missing from `cluster.etcd.members`. Machines that
+/// use DHCP are not checked, because their address is unknown.
 fn unlisted(config: &MachineConfig) -> Option<String> {
     let told = config.etcd_members()?;
     let own = config.network().fixed_addresses();
     let found = own.is_none_or(|own| own.iter().any(|ip| told.contains(ip)));
     (config.role() == Role::Etcd && !found).then(|| {
-        "none of the machine's addresses is among cluster.etcd.members: control planes would not ask it"
+        "cluster.etcd.members lists none of this machine's addresses: control planes will not connect to its etcd member"
             .to_owned()
     })
 }
 
-/// What is to be said of an etcd of so many members.
+/// Returns a warning if an etcd cluster of `count` members has an even size or more than 7 members.
 #[must_use]
 pub fn members(count: usize) -> Option<String> {
     let outlives = |count: usize| count.saturating_sub(1) / 2;
     match count {
         0 | 1 | 3 | 5 | 7 => None,
         2 => Some(
-            "2 members of etcd outlive no loss, as 1 does, and are twice as likely to lose one: take 1 or 3"
+            "an etcd cluster of 2 members tolerates no failure and is twice as likely to fail as a single member: use 1 or 3 members"
                 .to_owned(),
         ),
         count if count.is_multiple_of(2) => Some(format!(
-            "{count} members of etcd outlive the loss of {}, as {} do: take {} or {}",
+            "an etcd cluster of {count} members tolerates the loss of only {}, the same as {} members: use {} or {} members",
             outlives(count),
             count - 1,
             count - 1,
             count + 1
         )),
         _ => Some(format!(
-            "{count} members of etcd are more than 7: each of them waits for most of the others with every write"
+            "an etcd cluster of {count} members is larger than the recommended 7: every write waits for a majority of the members"
         )),
     }
 }
 
-/// Who keeps what is sent today may read it in ten years.
+/// Warns if uploaded backups are unencrypted, or encrypted with keys that are not post-quantum. An
+/// attacker could store a backup today and decrypt it years later.
 fn readable_later(config: &MachineConfig) -> Option<String> {
     let store = config.etcd_backup()?.store.as_ref()?;
     let recipients = &store.recipients;
     let before = |one: &String| !one.starts_with(POST_QUANTUM);
     if recipients.is_empty() {
         Some(
-            "cluster.etcd.backup.s3 has no recipients: who reads the bucket has every Secret of the cluster"
+            "cluster.etcd.backup.s3 has no recipients, so backups are uploaded unencrypted: anyone who can read the bucket can read every Secret in the cluster"
                 .to_owned(),
         )
     } else {
         recipients.iter().any(before).then(|| {
-            "cluster.etcd.backup.s3.recipients are keys that do not outlast quantum computers: age-keygen -pq makes others"
+            "cluster.etcd.backup.s3.recipients has keys that are not post-quantum secure: create new keys with age-keygen -pq"
                 .to_owned()
         })
     }

@@ -1,25 +1,25 @@
-//! Writes documents the way a person would.
+//! Writes YAML in a readable block style, like a hand-written config.
 
 use serde_json::Value;
 
 use crate::document::API_VERSION;
 use crate::yaml::{Body, Node};
 
-/// A document in the making.
+/// Builds the text of a YAML document.
 pub struct Writer(String);
 
 impl Writer {
-    /// Begins a document of ours of this kind.
+    /// Starts a document with the `apiVersion` of machined configs and the given `kind`.
     pub fn document(kind: &str) -> Self {
         Self(format!("apiVersion: {API_VERSION}\nkind: {kind}\n"))
     }
 
-    /// Begins without a head.
+    /// Starts a document without the `apiVersion` and `kind` header.
     pub fn empty() -> Self {
         Self(String::new())
     }
 
-    /// A document that was read, each value as it was written.
+    /// Writes all fields of a parsed document. Each scalar keeps its original text.
     pub fn node(&mut self, document: &Node) {
         if let Body::Map(entries) = &document.body {
             for (key, node) in entries {
@@ -28,7 +28,7 @@ impl Writer {
         }
     }
 
-    /// A key with what was read.
+    /// Writes a top-level key with a parsed YAML node as its value.
     pub fn listed(&mut self, key: &str, node: &Node) {
         self.field(0, key, node);
     }
@@ -37,7 +37,7 @@ impl Writer {
         self.headed(indent, &format!("{}:", scalar(name)), node);
     }
 
-    /// A value behind its key, or behind the dash of a list's entry.
+    /// Writes a node after `head`, which is either `key:` or the dash of a list entry.
     fn headed(&mut self, indent: usize, head: &str, node: &Node) {
         match &node.body {
             Body::Map(entries) if !entries.is_empty() => {
@@ -83,32 +83,32 @@ impl Writer {
         }
     }
 
-    /// All that was written.
+    /// Returns the YAML text that was written.
     pub fn finish(self) -> String {
         self.0
     }
 
-    /// A key whose fields follow.
+    /// Writes `key:` to start a nested mapping or list.
     pub(crate) fn section(&mut self, indent: usize, key: &str) {
         self.line(indent, &format!("{key}:"));
     }
 
-    /// The same with a key that is anybody's.
+    /// Like `section`, but for a user-supplied key that may need quotes.
     pub(crate) fn named(&mut self, indent: usize, key: &str) {
         self.section(indent, &scalar(key));
     }
 
-    /// A key that is true.
+    /// Writes `key: true`.
     pub(crate) fn flag(&mut self, indent: usize, key: &str) {
         self.line(indent, &format!("{key}: true"));
     }
 
-    /// A key with text: as a block when it has lines, as PEM has.
+    /// Writes a key with a string value. Multi-line text such as PEM becomes a block scalar.
     pub(crate) fn text(&mut self, indent: usize, key: &str, value: &str) {
         self.words(indent, &format!("{key}:"), value);
     }
 
-    /// A key with a list of words; nothing when there are none.
+    /// Writes a key with a list of strings, or nothing if the list is empty.
     pub(crate) fn list(&mut self, indent: usize, key: &str, values: &[String]) {
         if values.is_empty() {
             return;
@@ -119,7 +119,7 @@ impl Writer {
         }
     }
 
-    /// A key with a value of any shape.
+    /// Writes a key with an arbitrary JSON value.
     pub fn value(&mut self, indent: usize, key: &str, value: &Value) {
         let key = scalar(key);
         match value {
@@ -140,7 +140,7 @@ impl Writer {
         }
     }
 
-    /// An entry of a list: a mapping begins behind its dash.
+    /// Writes one list entry. The first key of a mapping goes on the same line as the dash.
     fn entry(&mut self, indent: usize, value: &Value) {
         let nested = matches!(value, Value::Object(fields) if !fields.is_empty());
         if let Value::String(text) = value {
@@ -164,7 +164,8 @@ impl Writer {
     }
 }
 
-/// Whether text keeps its form in a block: whole lines that a reader sees as they are, the first of them not indented.
+/// Whether `value` can be written unchanged as a block scalar: it has only visible characters and
+/// complete lines, and its first line is not indented.
 fn is_block(value: &str) -> bool {
     let seen = |c: char| {
         matches!(c, '\n' | '\t')
@@ -178,7 +179,8 @@ fn is_block(value: &str) -> bool {
         && !value.lines().any(blank)
 }
 
-/// Plain where every reader agrees that it is text; quoted otherwise. JSON's quoting is YAML's.
+/// Returns `value` unquoted if every YAML parser reads it as a string, and quoted otherwise. JSON
+/// quoting is also valid YAML.
 fn scalar(value: &str) -> String {
     let word = value.len() >= 2
         && value.starts_with(|c: char| c.is_ascii_alphabetic())

@@ -1,8 +1,7 @@
-//! Text to trees that know where every value was written.
+//! Parses YAML into trees that record the source position of every value.
 //!
-//! A tree keeps scalars as they are written: which type a scalar has is decided by the field it
-//! is for, never by how it looks. So `no` is the text "no" in a text field and an error in a
-//! true-or-false field, and neither is ever turned into something else.
+//! Scalars are kept as written. The field decides a scalar's type, never the scalar's appearance.
+//! For example, `no` is the string "no" in a string field and an error in a boolean field.
 
 mod anchors;
 mod node;
@@ -17,29 +16,31 @@ use crate::path::Path;
 use crate::problem::Problem;
 use crate::typography;
 
-/// How deep a document may be nested. Real ones stay below 12.
+/// The maximum nesting depth of a YAML document. Real configs have fewer than 12 levels.
 pub(crate) const DEEPEST: usize = 64;
 
-/// How many values a document may have: what bounds the memory that a megabyte of `[a,a,a,…`
-/// takes. Real ones stay below a few thousand.
+/// The maximum number of values in a YAML input. This limits the memory used by input such as a
+/// megabyte of `[a,a,a,…`. Real configs have a few thousand values at most.
 const MOST_VALUES: usize = 100_000;
 
-/// After this many problems the text is not worth reading on.
+/// Parsing stops after this many problems.
 const MOST_PROBLEMS: usize = 500;
 
-/// What a file is that a tool has not filled in yet.
-const TEMPLATE: &str = "is a template, and no YAML yet";
+/// The error message for a file that still contains template syntax.
+const TEMPLATE: &str = "is an unrendered template, not valid YAML";
 const FILLED: &str =
-    "let its tool fill it in first (Ansible, Helm, minijinja), and take what comes out";
+    "render the template first (with Ansible, Helm or minijinja) and use the output";
 
-const UNREAD: &str = "what follows was not read";
+const UNREAD: &str = "the rest of the file was not parsed";
 
-/// The documents of a stream, as far as the text can be understood; what cannot is reported.
+/// Parses all documents in `text`, up to the first syntax error, and appends errors to `problems`.
+/// Anchors and aliases are rejected.
 pub(crate) fn parse(text: &str, problems: &mut Vec<Problem>) -> Vec<Node> {
     read(text, None, problems)
 }
 
-/// The same with aliases and merge keys written out.
+/// Parses all YAML documents in `text`, expanding aliases and merge keys. Appends errors to
+/// `problems`.
 pub fn parse_resolved(text: &str, problems: &mut Vec<Problem>) -> Vec<Node> {
     read(text, Some(Anchors::default()), problems)
 }
@@ -93,7 +94,7 @@ struct Builder<'a> {
     stack: Vec<Frame>,
     roots: Vec<Node>,
     values: usize,
-    /// None where they are refused.
+    /// The anchors seen so far. `None` if anchors and aliases are rejected.
     anchors: Option<Anchors>,
     problems: &'a mut Vec<Problem>,
 }
@@ -103,7 +104,7 @@ impl Builder<'_> {
         let place = place(&span);
         self.values += 1;
         if self.values > MOST_VALUES {
-            let message = format!("has more than {MOST_VALUES} values");
+            let message = format!("has more than {MOST_VALUES} YAML values");
             self.problem(place, &message, UNREAD);
             return ControlFlow::Break(());
         }
@@ -127,7 +128,7 @@ impl Builder<'_> {
             }
             Event::Alias(anchor) if self.anchors.is_some() => return self.expand(anchor, place),
             Event::Alias(_) | Event::UnresolvedAlias(_) => {
-                self.problem(place, "is an alias", "write the value out instead");
+                self.problem(place, "is a YAML alias (*), which is not supported", "replace the alias with the value itself");
                 self.put(Node {
                     place,
                     bytes,
@@ -196,7 +197,7 @@ impl Builder<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Puts a complete value into its place, and remembers it where it has an anchor.
+    /// Adds a complete value to its parent, and stores it if it has an anchor.
     fn done(&mut self, anchor: usize, node: Node) {
         if let Some(anchors) = &mut self.anchors {
             anchors.keep(anchor, &node);
@@ -204,12 +205,13 @@ impl Builder<'_> {
         self.put(node);
     }
 
-    /// A few lines of aliases can stand for more values than there is memory.
+    /// Expands an alias. The copy counts toward `MAX_VALUES`, because a few lines of aliases could
+    /// otherwise exhaust memory.
     fn expand(&mut self, anchor: usize, place: Place) -> ControlFlow<()> {
         let size = self.anchors.as_ref().and_then(|known| known.size(anchor));
         self.values += size.unwrap_or(0);
         if self.values > MOST_VALUES {
-            let message = format!("stands for more than {MOST_VALUES} values");
+            let message = format!("is a YAML alias that expands to more than {MOST_VALUES} values");
             self.problem(place, &message, UNREAD);
             return ControlFlow::Break(());
         }
@@ -220,8 +222,8 @@ impl Builder<'_> {
         if node.is_none() {
             self.problem(
                 place,
-                "is an alias of what it is part of",
-                "write the value out instead",
+                "is a YAML alias that refers to a value containing the alias itself",
+                "replace the alias with the value itself",
             );
         }
         self.put(node.unwrap_or(Node {
@@ -247,14 +249,15 @@ impl Builder<'_> {
                     };
                     *key = Some(Key { text, place });
                     if several {
-                        // Braces in braces are a mapping for YAML.
+                        // YAML parses a template expression such as `{{ name }}` as a mapping whose
+                        // key is a mapping.
                         let line = self.text.lines().nth(place.line - 1);
                         let told = self.problems.iter().any(|one| one.message == TEMPLATE);
                         match line.is_some_and(is_template) {
                             true if told => {}
                             true => self.problem(place, TEMPLATE, FILLED),
                             false => {
-                                self.problem(place, "is a key made of several values", "use a word")
+                                self.problem(place, "uses a list or mapping as a key", "use a string as the key")
                             }
                         }
                     }
@@ -263,18 +266,19 @@ impl Builder<'_> {
         }
     }
 
-    /// Anchors and tags change what a reader sees into something else somewhere else; a machine
-    /// config should be readable from top to bottom.
+    /// Reports tags and, unless they are allowed, anchors. Returns whether there is a tag. Both
+    /// change the meaning of what is written, and a machine config should be readable from top to
+    /// bottom.
     fn decorated(&mut self, place: Place, anchor: usize, tag: bool) -> bool {
         if anchor != 0 && self.anchors.is_none() {
             self.problem(
                 place,
-                "has an anchor (&)",
-                "write values out where they are used",
+                "has a YAML anchor (&), which is not supported",
+                "remove the anchor and repeat the value wherever it is used",
             );
         }
         if tag {
-            self.problem(place, "has a tag (!)", "quote the value if it is text");
+            self.problem(place, "has a YAML tag (!), which is not supported", "put the value in quotes if it is a string");
         }
         tag
     }
@@ -285,13 +289,15 @@ impl Builder<'_> {
             line: marker.line().max(1),
             column: marker.col() + 1,
         };
-        // The parser's messages name at most one character of the text, so nothing leaks here.
+        // The parser's messages quote at most one character of the input, so they cannot leak a
+        // secret.
         let message = match error.kind() {
-            // The parser looks ahead, so its own limit can be met before the one above.
+            // The parser looks ahead, so it can reach its own depth limit before `open` checks
+            // ours.
             ErrorKind::RecursionLimitExceeded => {
                 format!("is nested more than {DEEPEST} levels deep")
             }
-            kind => format!("is not YAML: {kind}"),
+            kind => format!("is not valid YAML: {kind}"),
         };
         let numbered = |number: usize| self.text.lines().nth(number).unwrap_or_default();
         let line = numbered(place.line - 1);
@@ -299,7 +305,7 @@ impl Builder<'_> {
         let said = |which: &str, line| {
             typography::fault(line).map(|fault| format!("the line {which}{}", fault.message))
         };
-        // A key whose colon is none goes on in the next line.
+        // If a bad character breaks a key's colon, the parser reports the error on the next line.
         let above = || said("above ", numbered(place.line.checked_sub(2)?));
         let typed = said("", line).or_else(above);
         let template = [line, numbered(place.line.saturating_sub(2))];
@@ -310,7 +316,7 @@ impl Builder<'_> {
             }
             Some(typed) => typed,
             None if blank.any(|c| c == '\t') => "indent with spaces, not tabs".to_owned(),
-            None if line.starts_with("```") => "remove the line: it is Markdown's".to_owned(),
+            None if line.starts_with("```") => "remove the Markdown code fence (```)".to_owned(),
             None => UNREAD.to_owned(),
         };
         self.problem(place, &message, &hint);
@@ -338,7 +344,7 @@ impl Builder<'_> {
                 Frame::Map { key: None, .. } => {}
             }
         }
-        // A path this deep says nothing to a reader, and keys of 60 characters add up.
+        // Omit very deep paths: they do not help the reader and can get very long.
         if path.steps().len() > 12 {
             String::new()
         } else {
@@ -347,7 +353,7 @@ impl Builder<'_> {
     }
 }
 
-/// Whether a line has what Jinja, Go's templates or ERB fill in.
+/// Whether a line contains Jinja, Go template or ERB syntax.
 fn is_template(line: &str) -> bool {
     let marks = [("{{", "}}"), ("{%", "%}"), ("<%", "%>")];
     let mut marks = marks.iter();

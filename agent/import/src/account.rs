@@ -1,4 +1,5 @@
-//! What became of each value of the input.
+//! The state of a running import, which records whether each input value was imported, skipped or
+//! rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,59 +14,61 @@ use super::input::{Item, Origin, Section};
 use super::validation::Asked;
 use super::{Imported, Membership, Refused, suggestions};
 
-/// The config in the making, what is not in it, and what is wrong.
+/// The state of one import: the config built so far, the skipped values, the notes and the errors.
 #[derive(Default)]
 pub(super) struct Account {
     pub(super) draft: Draft,
     left: Vec<Finding>,
     notes: Vec<Finding>,
     pub(super) problems: Vec<Finding>,
-    /// What is said of a field that nobody asks for.
+    /// The message for input fields that the importer does not know.
     pub(super) unknown: &'static str,
-    /// Arguments may have several values, as Talos writes them.
+    /// Whether the input follows Talos rules: an argument may have a list of values, and duplicate
+    /// keys are errors.
     pub(super) many: bool,
-    /// Files of the old machine that were brought, by their path there.
+    /// The contents of the files given with `--file`, keyed by their path on the original machine.
     pub(super) files: BTreeMap<String, String>,
-    /// Those that an argument named.
+    /// The paths in `files` that an argument refers to.
     pub(super) used: BTreeSet<String>,
-    /// Files of control plane components that are documents of the input: component, argument and kind.
+    /// The component config files that are part of the input, as (component, argument name,
+    /// document kind).
     pub(super) given: Vec<(Program, &'static str, &'static str)>,
-    /// The machine joins a cluster that is there.
+    /// Whether the machine joins an existing cluster.
     pub(super) joins: bool,
-    /// For which Kubernetes 1.x the input is written, as far as it says it.
+    /// The Kubernetes minor version that the input was written for, if the input specifies one.
     pub(super) minor: Option<u16>,
-    /// Where everyone reaches the Kubernetes API, as the first that says it says it.
+    /// The control plane endpoint and its origin. The first source that specifies an endpoint wins.
     pub(super) endpoint: Option<(String, Origin)>,
-    /// Names and passwords, which no config has.
+    /// The credentials found in the input. They go into the cluster secrets, never into the config.
     pub(super) credentials: Credentials,
 }
 
 impl Account {
-    /// Tells of something that has no counterpart.
+    /// Records that an input value is not imported, with the reason and an alternative.
     pub(super) fn leave(&mut self, origin: &Origin, why: &str, instead: impl Into<String>) {
         let fault = Fault::new(why).hint(instead);
         self.left.push(origin.finding(fault));
     }
 
-    /// Leaves what says something, for what is wrong with it.
+    /// Records that `item` is not imported because of `fault`. Empty values are ignored.
     pub(super) fn leave_for(&mut self, item: &Item, fault: Fault) {
         if !item.is_empty() {
             self.left.push(item.origin.finding(fault));
         }
     }
 
-    /// Tells of something that is carried over in another form.
+    /// Records that an input value is imported in a different form.
     pub(super) fn note(&mut self, origin: &Origin, what: &str, hint: impl Into<String>) {
         let fault = Fault::new(what).hint(hint);
         self.notes.push(origin.finding(fault));
     }
 
-    /// Whether more was left than a person reads.
+    /// Whether 1000 or more values were skipped, which is more than anyone will read.
     pub(super) fn is_long(&self) -> bool {
         self.left.len() >= 1000
     }
 
-    /// Tells of something that makes no sense.
+    /// Records an error that makes the import fail.
     pub(super) fn refuse(&mut self, origin: &Origin, fault: Fault) {
         self.problems.push(origin.finding(fault));
     }
@@ -92,7 +95,8 @@ impl Account {
         }
     }
 
-    /// A machine that runs Kubernetes from its own image refuses any other patch version, and OS upgrades change that version.
+    /// Removes the patch number from `kubernetesVersion`. A machine that runs Kubernetes from its
+    /// OS image rejects any other patch version, and OS upgrades change that version.
     fn drop_patch_version(&mut self) {
         let path = ["cluster", "kubernetesVersion"];
         let image = self.draft.text(&["cluster", "image"]);
@@ -110,14 +114,14 @@ impl Account {
         };
         if matches!(origin, Origin::Written { .. }) {
             let what = format!(
-                "becomes {minor}, because the machine's image determines the patch version"
+                "is imported as {minor}, because the machine's OS image determines the patch version"
             );
-            self.note(&origin, &what, "nothing is needed");
+            self.note(&origin, &what, "no action is needed");
         }
         self.draft.set(at(&path), minor, origin);
     }
 
-    /// The config, once it is one that machines accept.
+    /// Validates the draft and returns the finished config, or all problems that were found.
     pub(super) fn settle(mut self, asked: &Asked) -> Result<Imported, Refused> {
         let mut more = Vec::new();
         self.drop_patch_version();
@@ -148,7 +152,8 @@ impl Account {
         self.refuse(&item.origin, Fault::new(message));
     }
 
-    /// Works on a mapping; afterwards what was not taken out of it is told of.
+    /// Runs `work` on the fields of a mapping, then reports the fields that `work` did not take as
+    /// skipped.
     pub(super) fn section(
         &mut self,
         item: Option<Item>,
@@ -160,7 +165,8 @@ impl Account {
         section.close(self);
     }
 
-    /// The entries of a mapping whose keys are anybody's.
+    /// Returns the entries of a mapping with arbitrary keys. Records an error if `item` is not a
+    /// mapping.
     pub(super) fn fields(&mut self, item: Item) -> Vec<(String, Item)> {
         item.into_fields().unwrap_or_else(|item| {
             self.wrong(&item, "a mapping");
@@ -168,7 +174,7 @@ impl Account {
         })
     }
 
-    /// The entries of a list.
+    /// Returns the entries of a list. Records an error if `item` is not a list.
     pub(super) fn entries(&mut self, item: Option<Item>) -> Vec<Item> {
         let entries = item.map(Item::into_entries);
         match entries {
@@ -181,7 +187,7 @@ impl Account {
         }
     }
 
-    /// A single value as it is written.
+    /// Returns the text of a scalar. Records an error if `item` is not a scalar.
     pub(super) fn text(&mut self, item: &Item) -> Option<String> {
         let text = item.text().map(str::to_owned);
         if text.is_none() {
@@ -190,7 +196,7 @@ impl Account {
         text
     }
 
-    /// A value that is true or false.
+    /// Returns the value of a boolean. Records an error if `item` is not a boolean.
     pub(super) fn flag(&mut self, item: &Item) -> Option<bool> {
         let flag = item.text().and_then(older);
         let flag = flag.and_then(|value| value.as_bool());
@@ -200,7 +206,8 @@ impl Account {
         flag
     }
 
-    /// A text that has its field. Empty is as good as not written, for kubeadm too.
+    /// Copies a string to the config field `to`. An empty string counts as unset, as it does in
+    /// kubeadm.
     pub(super) fn carry(&mut self, item: Option<Item>, to: Path) {
         let Some(item) = item else { return };
         if let Some(text) = self.text(&item)
@@ -210,7 +217,8 @@ impl Account {
         }
     }
 
-    /// A text that has its field, unless a word says it otherwise.
+    /// Copies a string to the config field `to`, unless the command line option `flag` overrides
+    /// it.
     pub(super) fn carry_unless(
         &mut self,
         item: Option<Item>,
@@ -229,13 +237,13 @@ impl Account {
         }
     }
 
-    /// Tells that a word of the command line is used instead.
+    /// Records that an input value is skipped because a command line option overrides it.
     pub(super) fn give_way(&mut self, origin: &Origin, flag: &str) {
-        let why = format!("gives way to {flag}");
-        self.leave(origin, &why, "leave that out to use this");
+        let why = format!("is overridden by {flag}");
+        self.leave(origin, &why, "omit the option to use the value from the file");
     }
 
-    /// Texts that have their list.
+    /// Appends each string of an input list to the config list `to`.
     pub(super) fn carry_list(&mut self, item: Option<Item>, to: &Path) {
         for entry in self.entries(item) {
             if let Some(text) = self.text(&entry) {
@@ -244,7 +252,8 @@ impl Account {
         }
     }
 
-    /// Leaves what differs from what a machine does anyway.
+    /// Records `item` as skipped, unless it is empty or equals one of the values that machines use
+    /// anyway.
     pub(super) fn leave_unless(
         &mut self,
         item: Option<Item>,

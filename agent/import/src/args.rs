@@ -1,4 +1,5 @@
-//! Command line arguments, as kubeadm's versions write them, and host paths.
+//! Imports the extra command line arguments and host path volumes of components, in the formats of
+//! all kubeadm API versions.
 
 use std::path::Path;
 
@@ -13,22 +14,23 @@ use super::input::{Item, Section};
 use super::ranges;
 use super::volumes::{self, INSTEAD};
 
-/// One argument of the input.
+/// One command line argument from the input.
 pub(super) struct Written {
     pub(super) name: String,
     pub(super) value: String,
-    /// The whole of it.
+    /// The input value that the argument was read from, with its position.
     pub(super) item: Item,
 }
 
-/// Arguments: a mapping up to v1beta3, a list of names and values from v1beta4 on.
+/// Reads `extraArgs`, which is a mapping up to kubeadm v1beta3 and a list of names and values since
+/// v1beta4.
 pub(super) fn read(item: Option<Item>, account: &mut Account) -> Vec<Written> {
     let Some(item) = item else { return Vec::new() };
     if !matches!(item.node.body, machine_config::syntax::Body::List(_)) {
         let fields = account.fields(item);
         let mut written = Vec::new();
         for (name, item) in fields {
-            // Talos writes a list where an argument is there several times.
+            // Talos uses a list of values for an argument that is repeated.
             let several =
                 account.many && matches!(item.node.body, machine_config::syntax::Body::List(_));
             let items = if several {
@@ -56,7 +58,7 @@ pub(super) fn read(item: Option<Item>, account: &mut Account) -> Vec<Written> {
         let (Some(name), Some(value)) = (part("name"), part("value")) else {
             match unnamed(&entry) {
                 Ok(found) => {
-                    let what = "has no name and value: what is there is taken for them";
+                    let what = "has no name and value fields, so its content is imported as the argument's name and value";
                     let shape = "- {name: authorization-mode, value: \"Node,RBAC\"}";
                     account.note(&entry.origin, what, shape);
                     written.extend(found);
@@ -91,7 +93,8 @@ pub(super) fn read(item: Option<Item>, account: &mut Account) -> Vec<Written> {
     written
 }
 
-/// Entries as the older mapping had them, `- v: "2"`, and one as a shell has it, `- --v=2`.
+/// Reads a list entry without `name` and `value` fields: either in the older mapping style (`- v:
+/// "2"`) or in shell style (`- --v=2`).
 fn unnamed(entry: &Item) -> Result<Vec<Written>, Fault> {
     let written = |name: &str, value: &str, place| {
         let node = machine_config::syntax::Node {
@@ -111,7 +114,7 @@ fn unnamed(entry: &Item) -> Result<Vec<Written>, Fault> {
             },
         }
     };
-    let fault = || Fault::new("is no argument").hint("write its name and its value");
+    let fault = || Fault::new("is not a valid command line argument").hint("set the name and value fields of the argument");
     match &entry.node.body {
         machine_config::syntax::Body::Map(fields) if !fields.is_empty() => {
             let each = fields.iter().map(|(key, value)| {
@@ -138,20 +141,20 @@ fn unnamed(entry: &Item) -> Result<Vec<Written>, Fault> {
 
 fn value(item: &Item, account: &mut Account) -> Option<String> {
     if item.node.is_nothing() {
-        let fault = Fault::new("has no value");
-        account.refuse(&item.origin, fault.hint("write \"\" for an empty one"));
+        let fault = Fault::new("the argument has no value");
+        account.refuse(&item.origin, fault.hint("write \"\" for an empty value"));
         return None;
     }
     account.text(item)
 }
 
-/// Carries arguments over, but for those that every machine has with the same value.
+/// Adds the arguments to the draft, except for those that machines already set to the same value.
 pub(super) fn carry(args: Vec<Written>, same: &[(&str, &str)], to: &Place, account: &mut Account) {
     for Written { name, value, item } in args {
         let bare = without_spaces(&name, &value);
         if bare.is_some() {
-            let what = "is written with commas alone: programs take a space as part of a name";
-            account.note(&item.origin, what, "nothing is needed");
+            let what = "is imported without the spaces around commas, because the component would treat a space as part of a name";
+            account.note(&item.origin, what, "no action is needed");
         }
         let value = bare.unwrap_or(value);
         if !same.contains(&(name.as_str(), value.as_str())) {
@@ -161,7 +164,7 @@ pub(super) fn carry(args: Vec<Written>, same: &[(&str, &str)], to: &Place, accou
     }
 }
 
-/// What a control plane component has in kubeadm's documents and here.
+/// Imports the `extraArgs`, `extraVolumes` and `extraEnvs` of one control plane component.
 pub(super) fn component(
     section: &mut Section,
     program: Program,
@@ -174,31 +177,31 @@ pub(super) fn component(
     files::drop_given(&mut args, program, account);
     let written = args.iter().filter(|arg| files::is_written(&arg.name));
     let written: Vec<_> = written.map(|arg| arg.value.clone()).collect();
-    // etcd has none in kubeadm's documents.
+    // kubeadm has no `extraVolumes` for etcd.
     let mounted = (program != Program::Etcd).then(|| section.take("extraVolumes"));
     let mut volumes = volumes::read(mounted.flatten(), &written, account);
     args.retain(|arg| !files::brought(arg, &mut volumes.kept, to, account));
-    // The program would not start without the file.
+    // Skip arguments that refer to a missing file, because the component would not start.
     let mut left = Vec::new();
     args.retain(|arg| {
         let given = same.contains(&(arg.name.as_str(), arg.value.as_str()));
         let inside = |path: &String| Path::new(&arg.value).starts_with(path);
         let lost = !files::is_written(&arg.name) && volumes.lost.iter().any(inside);
-        // What the agent sets is refused for that, wherever it leads.
+        // Arguments that the agent sets are rejected later for that reason, whatever their path.
         let reads = !given
             && !is_owned(program, &arg.name)
             && (lost || files::lacks(program, arg, &volumes.kept));
         if reads {
-            // A folder below it is written to.
+            // A path under `/usr` is a directory that the component writes to.
             let instead = if Path::new(&arg.value).starts_with("/usr") {
                 INSTEAD.to_owned()
             } else {
                 format!(
-                    "say --file {}=FILE with what is in it, or leave it out",
+                    "pass --file {}=FILE to import the file's content, or remove the argument",
                     arg.value
                 )
             };
-            account.leave(&arg.item.origin, "names a file of the old machine", instead);
+            account.leave(&arg.item.origin, "refers to a file that exists only on the original machine", instead);
             left.push((arg.name.clone(), arg.value.clone()));
         }
         !reads
@@ -226,11 +229,11 @@ pub(super) fn component(
     account.leave_unless(
         environment,
         &[],
-        "is an environment, which components get none of",
+        "environment variables for individual components are not supported",
         if proxies {
-            "machine.proxy says it for the whole machine"
+            "set machine.proxy, which applies to the whole machine"
         } else {
-            "use extraArgs where the program has one for it"
+            "use extraArgs if the component has an equivalent flag"
         },
     );
 }

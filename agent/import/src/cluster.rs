@@ -1,4 +1,4 @@
-//! `ClusterConfiguration`.
+//! Imports kubeadm's `ClusterConfiguration`.
 
 use machine_config::Program;
 use machine_config::checks::is_start_timeout;
@@ -11,12 +11,12 @@ use super::etcd;
 use super::input::{Item, Origin, Section};
 use super::ranges;
 
-/// The name of a cluster that kubeadm was told none for.
+/// The cluster name that kubeadm uses if none is configured.
 const UNNAMED: &str = "kubernetes";
-/// Where kubeadm takes images from by itself.
+/// The registries that kubeadm pulls images from by default.
 const DEFAULT_REGISTRIES: [&str; 2] = ["k8s.gcr.io", "registry.k8s.io"];
 
-/// Arguments that say what every machine's programs are told anyway.
+/// API server arguments that machines already set to these values, and that need no import.
 const API_SERVER: &[(&str, &str)] = &[
     ("secure-port", "6443"),
     ("bind-address", "0.0.0.0"),
@@ -44,11 +44,12 @@ pub(super) fn configuration(item: Option<Item>, words: &Words, account: &mut Acc
         account.leave_unless(
             section.take("useHyperKubeImage"),
             &["false"],
-            "is an image that no longer exists",
-            "remove it",
+            "the hyperkube image no longer exists",
+            "remove this setting",
         );
     });
-    // Without the section a word has nothing to stand in for.
+    // If the input has no `ClusterConfiguration`, the command line options have not been applied
+    // yet.
     let fallbacks = [
         ("name", &words.name, "--name"),
         (
@@ -74,7 +75,8 @@ pub(super) fn configuration(item: Option<Item>, words: &Words, account: &mut Acc
     }
 }
 
-/// Gives whether the cluster is named.
+/// Imports the cluster name, Kubernetes version, endpoint and image repository. Returns whether the
+/// input has a cluster name.
 fn basics(section: &mut Section, words: &Words, account: &mut Account) -> bool {
     let name = section.take("clusterName");
     let named = name.as_ref().and_then(Item::text);
@@ -90,7 +92,8 @@ fn basics(section: &mut Section, words: &Words, account: &mut Account) -> bool {
     named
 }
 
-/// An endpoint that counts where nothing before it said one.
+/// Sets the control plane endpoint if none is set yet. Otherwise, reports a differing endpoint as
+/// skipped.
 pub(super) fn endpoint(text: Option<String>, origin: Origin, account: &mut Account) {
     let Some(text) = text else { return };
     let whole = |text: &str| {
@@ -106,13 +109,13 @@ pub(super) fn endpoint(text: Option<String>, origin: Origin, account: &mut Accou
         }
         Some(_) => account.leave(
             &origin,
-            "is not the cluster's controlPlaneEndpoint, where machines look for the API",
-            "make them the same, or say --endpoint",
+            "differs from the cluster's controlPlaneEndpoint, which machines use to reach the Kubernetes API",
+            "use the same endpoint in both places, or pass --endpoint",
         ),
     }
 }
 
-/// kubeadm also takes a version without its v.
+/// Imports `kubernetesVersion`. Like kubeadm, accepts a version without the leading `v`.
 fn version(item: Option<Item>, words: &Words, account: &mut Account) {
     let path = at(&["cluster", "kubernetesVersion"]);
     let bare = |item: &Item| {
@@ -142,7 +145,8 @@ fn version(item: Option<Item>, words: &Words, account: &mut Account) {
     }
 }
 
-/// Of a version that this build may not know, and of one that changes by itself: `v1.18.0`, `stable-1.21`.
+/// Extracts the minor version, even from unsupported versions and labels such as `v1.18.0` and
+/// `stable-1.21`.
 fn minor(version: &str) -> Option<u16> {
     let number = version.trim_start_matches(|c: char| !c.is_ascii_digit());
     let rest = number.strip_prefix("1.")?;
@@ -157,8 +161,8 @@ fn image(item: Option<Item>, words: &Words, account: &mut Account) {
     match item {
         Some(item) if default && words.image.is_none() => account.leave(
             &item.origin,
-            "is where kubeadm takes images from by itself; machines run the programs in their own image",
-            "--image names a registry to take them from",
+            "is kubeadm's default registry; machines run the Kubernetes components from their OS image instead",
+            "pass --image to pull the components from a registry",
         ),
         item => {
             let path = at(&["cluster", "image"]);
@@ -207,7 +211,7 @@ fn components(section: &mut Section, account: &mut Account) {
     }
 }
 
-/// How long the API server may take to start, in kubeadm's older and newer words.
+/// Imports the API server's startup timeout, from either the older or the newer kubeadm field.
 pub(super) fn start_timeout(item: Option<Item>, account: &mut Account) {
     let Some(item) = item.filter(|item| !item.is_empty()) else {
         return;
@@ -222,20 +226,21 @@ pub(super) fn start_timeout(item: Option<Item>, account: &mut Account) {
                 .origin(&keys)
                 .filter(|_| other && !text.is_empty())
             {
-                account.leave(&before, "gives way to what timeouts says", "remove it");
+                account.leave(&before, "is overridden by the value in timeouts", "remove this setting");
             }
             account.carry(Some(item), path);
         }
         Some(_) => account.leave(
             &item.origin,
-            "is not a duration from 1m to 1h, which the API server may take to start here",
-            "say one in cluster.apiServer.timeoutForControlPlane",
+            "the API server's startup timeout must be a duration between 1m and 1h",
+            "set a valid duration in cluster.apiServer.timeoutForControlPlane",
         ),
         None => {}
     }
 }
 
-/// Where one program's image is from, unless it is where all are from.
+/// Reports a component's `imageRepository` and `imageTag` as skipped. A repository that equals
+/// `cluster.image` is not reported.
 pub(super) fn images(section: &mut Section, why: &str, instead: &str, account: &mut Account) {
     let all = account.draft.text(&["cluster", "image"]);
     let all = all.unwrap_or_default().to_owned();
@@ -254,13 +259,13 @@ fn addons(section: &mut Section, account: &mut Account) {
         account.leave_unless(
             section.take("type"),
             &["CoreDNS"],
-            "CoreDNS is the only DNS",
-            "remove it",
+            "CoreDNS is the only supported cluster DNS",
+            "remove this setting",
         );
         images(
             section,
-            "CoreDNS is the machine image's own, or of the registry in cluster.image",
-            "install another with cluster.dns.enabled: false",
+            "CoreDNS always comes from the OS image, or from the registry in cluster.image",
+            "to install your own DNS server, set cluster.dns.enabled: false",
             account,
         );
         disabled(section.take("disabled"), "dns", account);
@@ -271,7 +276,7 @@ fn addons(section: &mut Section, account: &mut Account) {
     });
 }
 
-/// An add-on that kubeadm is not to bring.
+/// Disables an add-on in the draft if the kubeadm config sets `disabled: true`.
 fn disabled(item: Option<Item>, addon: &str, account: &mut Account) {
     let Some(item) = item.filter(|item| !item.is_empty()) else {
         return;
@@ -286,14 +291,14 @@ fn certificates(section: &mut Section, account: &mut Account) {
     account.leave_unless(
         section.take("certificatesDir"),
         &["/etc/kubernetes/pki"],
-        "certificates are the agent's, in /etc/kubernetes/pki",
-        "remove it",
+        "the agent manages certificates, always in /etc/kubernetes/pki",
+        "remove this setting",
     );
     account.leave_unless(
         section.take("encryptionAlgorithm"),
         &["ECDSA-P256"],
-        "keys are ECDSA on P-256",
-        "remove it",
+        "certificate keys are always ECDSA P-256",
+        "remove this setting",
     );
     for (name, same) in [
         ("certificateValidityPeriod", ["8760h0m0s", "8760h"]),
@@ -302,13 +307,13 @@ fn certificates(section: &mut Section, account: &mut Account) {
         account.leave_unless(
             section.take(name),
             &same,
-            "certificates live a year, and are renewed by themselves; authorities live ten",
-            "remove it",
+            "certificates are always valid for one year and are renewed automatically; CAs are valid for ten years",
+            "remove this setting",
         );
     }
 }
 
-/// Gates of kubeadm itself.
+/// Reports kubeadm's own feature gates as skipped, unless they match how machines behave.
 fn gates(item: Option<Item>, account: &mut Account) {
     let Some(item) = item else { return };
     let pods = account
@@ -323,9 +328,9 @@ fn gates(item: Option<Item>, account: &mut Account) {
             _ => "",
         };
         let instead = match name.as_str() {
-            "IPv6DualStack" => "two ranges in podSubnet and serviceSubnet make dual stack",
-            _ => "use extraArgs with feature-gates if it was meant for a component",
+            "IPv6DualStack" => "for dual-stack, set an IPv4 and an IPv6 range in podSubnet and serviceSubnet",
+            _ => "if the gate is meant for a Kubernetes component, add it to feature-gates in extraArgs",
         };
-        account.leave_unless(Some(gate), &[same], "is a gate of kubeadm's own", instead);
+        account.leave_unless(Some(gate), &[same], "is a feature gate of kubeadm itself, which machines do not use", instead);
     }
 }

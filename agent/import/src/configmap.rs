@@ -1,4 +1,4 @@
-//! ConfigMaps in which a cluster keeps kubeadm's documents, as `kubectl get -o yaml` prints them.
+//! Extracts kubeadm documents from a cluster's ConfigMaps, as printed by `kubectl get -o yaml`.
 
 use machine_config::syntax::{Body, Key, Node};
 
@@ -7,7 +7,7 @@ use super::account::Account;
 use super::documents;
 use super::input::Origin;
 
-/// Keys that hold a document, and one beside them that is of no use.
+/// The ConfigMap keys that contain a kubeadm, kubelet or kube-proxy document.
 const KEYS: [&str; 4] = [
     "ClusterConfiguration",
     "ClusterStatus",
@@ -16,7 +16,8 @@ const KEYS: [&str; 4] = [
 ];
 const KUBECONFIG: &str = "kubeconfig.conf";
 
-/// The documents inside a node, each with what its file is called; the node itself where it is no such ConfigMap.
+/// Returns the documents inside a ConfigMap or a `List` of ConfigMaps, each with the file name to
+/// show in findings. Any other node is returned unchanged.
 pub(super) fn open(source: &Source, node: Node, account: &mut Account) -> Vec<(String, Node)> {
     let text = |key| node.get(key).and_then(Node::text);
     let items = match (text("apiVersion"), text("kind")) {
@@ -54,8 +55,8 @@ fn data(source: &Source, node: Node, account: &mut Account) -> Vec<(String, Node
             continue;
         }
         let (why, instead) = match name {
-            KUBECONFIG => ("machines make their own", "nothing is needed"),
-            _ => ("is no document of kubeadm's", "remove it"),
+            KUBECONFIG => ("machines generate their own kubeconfig files", "no action is needed"),
+            _ => ("is not a kubeadm document", "remove this key from the ConfigMap"),
         };
         let origin = Origin::Written {
             file: source.name.clone(),
@@ -68,7 +69,8 @@ fn data(source: &Source, node: Node, account: &mut Account) -> Vec<(String, Node
     found
 }
 
-/// The text of a value, moved to where it is in its file: what is said of it has the right place then.
+/// Returns a file name and the embedded text, padded so that lines and columns in findings match
+/// the enclosing file.
 fn placed(source: &Source, key: &Key, value: &Node) -> (String, String) {
     let text = value.text().unwrap_or_default();
     let whole = std::str::from_utf8(&source.bytes).unwrap_or_default();

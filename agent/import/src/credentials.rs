@@ -1,4 +1,5 @@
-//! Who machines are to others, which a config has no place for: it goes into the cluster's secrets.
+//! Collects proxy and registry credentials from the input. They go into the cluster secrets,
+//! because a machine config has no fields for them.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use percent_encoding::percent_decode_str;
 
 use super::draft::Draft;
 
-/// Docker Hub's host, by which images are not named.
+/// Docker Hub's hostnames. Image names use `docker.io` instead.
 const HUB: [&str; 2] = ["registry-1.docker.io", "index.docker.io"];
 
-/// Names and passwords of the input.
+/// The proxy and registry credentials that were found in the imported files.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Credentials {
     proxy: Option<User>,
@@ -20,7 +21,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Adds what secrets do not say yet, and gives the fields that it went to.
+    /// Adds the credentials that `secrets` does not have yet. Returns the names of the fields that
+    /// changed.
     pub fn add_to(&self, secrets: &mut ClusterSecrets) -> Vec<&'static str> {
         let mut fields = Vec::new();
         if secrets.proxy.is_none() && self.proxy.is_some() {
@@ -38,12 +40,13 @@ impl Credentials {
         fields
     }
 
-    /// Takes the user out of a proxy's URL. The first that is said is the machine's.
+    /// Stores the credentials of a proxy URL, and returns the URL without them. Returns that URL as
+    /// `Err` if the credentials are invalid or differ from those stored earlier.
     pub(super) fn proxy(&mut self, url: &str) -> Result<String, String> {
         let Some((scheme, rest)) = url.split_once("://") else {
             return Ok(url.to_owned());
         };
-        // A careless password has other marks in it.
+        // Split at the last `@`, because an unescaped password may contain special characters.
         let Some((user, host)) = rest.rsplit_once('@') else {
             return Ok(url.to_owned());
         };
@@ -68,7 +71,8 @@ impl Credentials {
         Ok(bare)
     }
 
-    /// Notes who machines are to a registry; false where the secrets have no place for that.
+    /// Stores the credentials for a registry. Returns `false` if the host is invalid, or if the
+    /// certificate and key do not match.
     pub(super) fn registry(
         &mut self,
         host: &str,
@@ -94,7 +98,8 @@ impl Credentials {
         true
     }
 
-    /// Here a registry is known by the name in the image, not by the mirror that serves it.
+    /// Copies a mirror's credentials to the registry that it mirrors. Machines look up credentials
+    /// by the registry in the image name.
     pub(super) fn behind_mirrors(&mut self, draft: &Draft) {
         let mut more = Vec::new();
         for (host, url) in draft.mirrors() {
@@ -110,7 +115,7 @@ impl Credentials {
 }
 
 impl Draft {
-    /// Registries and the URLs of their mirrors.
+    /// Returns a (registry host, mirror URL) pair for each mirror in the draft.
     fn mirrors(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().filter_map(|entry| {
             let [_, _, part, machine_config::syntax::Step::Key(host), _] = entry.at.steps() else {
@@ -123,7 +128,8 @@ impl Draft {
     }
 }
 
-/// A name and a password that are written apart, or together as HTTP has them.
+/// Builds credentials from a separate username and password, or from the base64 `username:password`
+/// form of HTTP Basic authentication.
 pub(super) fn user(
     username: Option<String>,
     password: Option<String>,

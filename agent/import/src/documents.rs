@@ -1,4 +1,5 @@
-//! The documents of all inputs: which kinds there are, and that each is there once.
+//! Parses the input files into documents, and checks that each kubeadm document kind is known and
+//! occurs only once.
 
 use machine_config::foreign_files::ForeignKind;
 use machine_config::syntax::{self, Body, Node, Path, Place, nearest, quote};
@@ -22,7 +23,7 @@ const UPGRADE: &str = "UpgradeConfiguration";
 const KUBEADM: &str = "kubeadm.k8s.io/";
 const KUBEADM_VERSIONS: [&str; 4] = ["v1beta1", "v1beta2", "v1beta3", "v1beta4"];
 
-/// Every kind, and the `apiVersion` of those that are not kubeadm's own.
+/// All known document kinds, with their `apiVersion` if it is not in kubeadm's API group.
 const KINDS: [(&str, Option<&str>); 8] = [
     (INIT, None),
     (CLUSTER, None),
@@ -34,25 +35,26 @@ const KINDS: [(&str, Option<&str>); 8] = [
     (PROXY, Some("kubeproxy.config.k8s.io/v1alpha1")),
 ];
 
-/// Why documents of a kind that says nothing about a machine are left, and what to do instead.
+/// Returns the message and hint for a document kind that is recognized but not imported.
 pub(super) fn of_no_use(kind: &str) -> (&'static str, &'static str) {
     match kind {
         STATUS => (
-            "is what kubeadm noted of a running cluster",
-            "nothing is needed: etcd's members are looked up",
+            "is kubeadm's record of a running cluster, not configuration",
+            "no action is needed: etcd members are discovered automatically",
         ),
         programs::ENCRYPTION => (
-            "Secrets are encrypted by the key in ClusterSecrets",
-            "nothing is needed",
+            "Kubernetes Secrets are encrypted with the key in ClusterSecrets instead",
+            "no action is needed",
         ),
         _ => (
-            "is for a command of kubeadm that machines do not need",
-            "remove it",
+            "configures a kubeadm command that machines do not use",
+            "remove this document",
         ),
     }
 }
 
-/// The documents of all inputs, by kind, and objects of Kubernetes beside them.
+/// The kubeadm documents of all input files by kind, and the errors for any other Kubernetes
+/// objects in those files.
 #[derive(Default)]
 pub(super) struct Documents(Vec<(&'static str, Item)>, Vec<(Origin, Fault)>);
 
@@ -69,21 +71,21 @@ impl Documents {
     fn put(&mut self, kind: &'static str, node: Node, file: &str, account: &mut Account) {
         let origin = written(file, kind, Path::root(), node.place);
         if let Some((_, first)) = self.0.iter().find(|(found, _)| *found == kind) {
-            let message = format!("is a second one; the first is at {}", first.origin.spot());
-            let hint = "keep one of them: a run imports one machine";
+            let message = format!("duplicate document; the first one is at {}", first.origin.spot());
+            let hint = "keep only one document of this kind: each run imports one machine";
             account.refuse(&origin, Fault::new(message).hint(hint));
         } else {
             self.0.push((kind, Item { origin, node }));
         }
     }
 
-    /// What nobody took.
+    /// Returns the documents that have not been taken.
     pub(super) fn rest(self) -> Vec<(&'static str, Item)> {
         self.0
     }
 }
 
-/// Reads every input. What is no document that can be imported is a problem.
+/// Parses all input files. Records an error for each document that cannot be imported.
 pub(super) fn read(sources: &[Source], account: &mut Account) -> Documents {
     let mut documents = Documents::default();
     for source in sources {
@@ -93,7 +95,7 @@ pub(super) fn read(sources: &[Source], account: &mut Account) -> Documents {
             }
         }
     }
-    // kubeadm reads over objects beside its documents.
+    // kubeadm ignores other Kubernetes objects next to its own documents.
     for (origin, fault) in std::mem::take(&mut documents.1) {
         if documents.0.is_empty() {
             account.refuse(&origin, fault)
@@ -103,16 +105,17 @@ pub(super) fn read(sources: &[Source], account: &mut Account) -> Documents {
     }
     if documents.0.is_empty() && account.problems.is_empty() {
         let origin = Origin::Nowhere("");
-        let hint = "apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration, for example";
+        let hint = "provide a document such as apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration";
         account.refuse(
             &origin,
-            Fault::new("no kubeadm document is there").hint(hint),
+            Fault::new("the input contains no kubeadm document").hint(hint),
         );
     }
     documents
 }
 
-/// Every document of another tool's.
+/// Returns all documents of a Talos input file, and unwraps the output of `talosctl get
+/// machineconfig`.
 pub(super) fn roots(source: &Source, account: &mut Account) -> Vec<Item> {
     let mut roots = Vec::new();
     for node in parsed(source, account) {
@@ -128,7 +131,8 @@ pub(super) fn roots(source: &Source, account: &mut Account) -> Vec<Item> {
     roots.into_iter().map(item).collect()
 }
 
-/// The config of a machine that runs, as `talosctl get machineconfig -o yaml` prints it.
+/// Returns the `spec` of a resource printed by `talosctl get machineconfig -o yaml`, or `None` for
+/// other documents.
 fn running(node: &Node) -> Option<&Node> {
     let kind = node.get("metadata")?.get("type")?.text()?;
     let spec = node
@@ -137,13 +141,13 @@ fn running(node: &Node) -> Option<&Node> {
     spec.filter(|spec| !spec.is_nothing())
 }
 
-/// Its documents, each value where it is in the file.
+/// Parses the documents inside `spec`, with line numbers that refer to the enclosing file.
 fn inside(source: &Source, spec: &Node, account: &mut Account) -> Vec<Node> {
     let Some(text) = spec.text() else {
         return vec![spec.clone()];
     };
     let mut nodes = parse(text, &format!("{} spec", source.name), account);
-    // It begins on the line where the value is.
+    // The embedded text starts on the line of the `spec` value.
     nodes
         .iter_mut()
         .for_each(|node| node.lower(spec.place.line - 1));
@@ -160,7 +164,7 @@ fn parsed(source: &Source, account: &mut Account) -> Vec<Node> {
     }
 }
 
-/// The documents of a text. What is wrong with it is a problem.
+/// Parses YAML text into documents. Records syntax errors and handles duplicate keys.
 pub(super) fn parse(text: &str, file: &str, account: &mut Account) -> Vec<Node> {
     let mut problems = Vec::new();
     let mut roots = syntax::parse_resolved(text, &mut problems);
@@ -193,7 +197,7 @@ pub(super) fn written(file: &str, kind: &'static str, path: Path, place: Place) 
     }
 }
 
-/// Puts a document to those of its kind, or says why it is none.
+/// Stores a document under its kind, or records why it cannot be imported.
 fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Account) {
     if let Some(kind) = programs::kind(&node) {
         return documents.put(kind, node, file, account);
@@ -205,7 +209,7 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
     {
         if holds_kubeadms(&node) {
             fault.hint =
-                Some("save the content of its write_files as a file, and import that".to_owned());
+                Some("save the kubeadm config from the cloud-init write_files entry as a file, and import that file".to_owned());
         }
         return if kind == ForeignKind::KubernetesObject {
             documents.1.push((whole, fault))
@@ -215,7 +219,7 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
     }
     let Body::Map(entries) = &mut node.body else {
         let message = format!(
-            "a document must be a mapping, but this is {}",
+            "a YAML document must be a mapping, but this one is {}",
             node.describe()
         );
         return account.refuse(&whole, Fault::new(message));
@@ -230,19 +234,19 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
     };
     let version = word("apiVersion").unwrap_or_else(|| (String::new(), whole.clone()));
     let kind = word("kind").unwrap_or_else(|| (String::new(), whole.clone()));
-    // There is no other version of it, and files with this one are about.
+    // `KubeletConfiguration` has no `v1`, but files with that version are common.
     let mut read_as = version.0.as_str();
     if kind.0 == KUBELET && read_as == "kubelet.config.k8s.io/v1" {
         read_as = "kubelet.config.k8s.io/v1beta1";
-        let why = "is of a version that kubelet does not have: read as v1beta1";
-        account.leave(&version.1, why, format!("write {read_as}"));
+        let why = "kubelet has no such API version; the document is read as v1beta1";
+        account.leave(&version.1, why, format!("change apiVersion to {read_as}"));
     }
     if let Some(right) = read_over(read_as, &kind.0) {
         let why = format!(
-            "is kubeadm's own, and kubeadm reads over a {} with it",
+            "is kubeadm's API version, and kubeadm ignores a {} that uses it",
             kind.0
         );
-        return account.leave(&version.1, &why, format!("write {right}"));
+        return account.leave(&version.1, &why, format!("change apiVersion to {right}"));
     }
     match known(read_as, &kind.0) {
         Ok(kind) => documents.put(kind, node, file, account),
@@ -253,7 +257,7 @@ fn sort(mut node: Node, file: &str, documents: &mut Documents, account: &mut Acc
     }
 }
 
-/// Whether a file for cloud-init writes a document of kubeadm's.
+/// Whether a cloud-init config has a kubeadm document in `write_files`.
 fn holds_kubeadms(node: &Node) -> bool {
     let files = node.get("write_files").map(Node::entries);
     let mut texts = files.into_iter().flatten();
@@ -263,7 +267,8 @@ fn holds_kubeadms(node: &Node) -> bool {
     })
 }
 
-/// The `apiVersion` of a program's document that has kubeadm's.
+/// Returns the correct `apiVersion` for a kubelet or kube-proxy document that wrongly uses
+/// kubeadm's.
 fn read_over(version: &str, kind: &str) -> Option<&'static str> {
     let number = version.strip_prefix(KUBEADM)?;
     let found = KINDS.iter().find(|(name, _)| *name == kind);
@@ -271,21 +276,22 @@ fn read_over(version: &str, kind: &str) -> Option<&'static str> {
     right.filter(|_| KUBEADM_VERSIONS.contains(&number))
 }
 
-/// What is said of a document of ours.
+/// Returns the error for an input document that is already in machined's format.
 pub(super) fn own() -> Fault {
-    let fault = Fault::new("is machined's own already");
-    fault.hint("give it to machinectl validate or apply-config")
+    let fault = Fault::new("is already a machined config and needs no import");
+    fault.hint("pass the file to machinectl validate or apply-config")
 }
 
-/// The kind, or what is wrong, and whether with the version.
+/// Returns the known kind, or an error and whether that error concerns `apiVersion` instead of
+/// `kind`.
 fn known(version: &str, kind: &str) -> Result<&'static str, (bool, Fault)> {
     let found = KINDS.iter().find(|(name, _)| *name == kind);
     if version.is_empty() {
         let hint = match found {
             Some((_, Some(version))) => (*version).to_owned(),
-            _ => format!("{KUBEADM}v1beta1 to v1beta4 are read"),
+            _ => format!("the supported versions are {KUBEADM}v1beta1 to v1beta4"),
         };
-        return Err((true, Fault::new("has no apiVersion").hint(hint)));
+        return Err((true, Fault::new("the document has no apiVersion").hint(hint)));
     }
     if version == machine_config::syntax::API_VERSION {
         return Err((true, own()));
@@ -294,19 +300,19 @@ fn known(version: &str, kind: &str) -> Result<&'static str, (bool, Fault)> {
     if let Some(number) = kubeadms
         && !KUBEADM_VERSIONS.contains(&number)
     {
-        let fault = Fault::new(format!("is {}, which is not known", quote(version)));
-        let hint = "v1beta1 to v1beta4 are read; kubeadm config migrate rewrites older ones";
+        let fault = Fault::new(format!("unsupported apiVersion {}", quote(version)));
+        let hint = "v1beta1 to v1beta4 are supported; convert older files with kubeadm config migrate";
         return Err((true, fault.hint(hint)));
     }
     let Some((kind, wanted)) = found else {
         let kinds = || KINDS.iter().map(|(name, _)| *name);
         let fault = match kind {
-            "" => Fault::new("has no kind"),
-            kind => Fault::new(format!("is {}, which is not known", quote(kind))),
+            "" => Fault::new("the document has no kind"),
+            kind => Fault::new(format!("unknown document kind {}", quote(kind))),
         };
         let hint = match nearest(kind, kinds()) {
             Some(near) => format!("did you mean {near}?"),
-            None => format!("one of {}", kinds().collect::<Vec<_>>().join(", ")),
+            None => format!("set kind to one of {}", kinds().collect::<Vec<_>>().join(", ")),
         };
         return Err((false, fault.hint(hint)));
     };
@@ -318,9 +324,9 @@ fn known(version: &str, kind: &str) -> Result<&'static str, (bool, Fault)> {
         return Ok(kind);
     }
     let hint = match wanted {
-        Some(wanted) => format!("{kind} is read as {wanted}"),
-        None => format!("{kind} is read as {KUBEADM}v1beta1 to v1beta4"),
+        Some(wanted) => format!("{kind} requires apiVersion {wanted}"),
+        None => format!("{kind} requires apiVersion {KUBEADM}v1beta1 to v1beta4"),
     };
-    let fault = Fault::new(format!("is {}, which is not known", quote(version)));
+    let fault = Fault::new(format!("unsupported apiVersion {}", quote(version)));
     Err((true, fault.hint(hint)))
 }

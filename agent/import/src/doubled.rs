@@ -1,4 +1,4 @@
-//! Keys that their mapping has twice.
+//! Handles duplicate keys in YAML mappings the way kubeadm and Talos do.
 
 use std::collections::HashMap;
 
@@ -8,10 +8,12 @@ use machine_config::syntax::{Body, Node, Path};
 use super::account::Account;
 use super::documents::written;
 
-/// Of a document, what says which one it is: twice where nothing parts two documents.
+/// The keys that identify a document. If one is duplicated, the `---` between two documents is
+/// probably missing.
 const WHICH: [&str; 2] = ["apiVersion", "kind"];
 
-/// kubeadm reads the last of them: the others go, and are told of.
+/// Keeps only the last occurrence of each duplicate key, as kubeadm does, and reports the others as
+/// skipped.
 pub(super) fn last_counts(node: &mut Node, file: &str, path: &Path, account: &mut Account) {
     match &mut node.body {
         Body::Map(entries) => {
@@ -31,11 +33,11 @@ pub(super) fn last_counts(node: &mut Node, file: &str, path: &Path, account: &mu
                     return false;
                 }
                 let instead = if path.steps().len() == 1 && WHICH.contains(&name.as_str()) {
-                    "write --- between two documents"
+                    "separate the two documents with ---"
                 } else {
-                    "make one of the two"
+                    "merge the duplicate keys"
                 };
-                let why = format!("is written again on line {last}, and kubeadm reads that alone");
+                let why = format!("is repeated on line {last}, and kubeadm uses only that last value");
                 account.leave(&written(file, "", path, key.place), &why, instead);
                 false
             });
@@ -50,7 +52,7 @@ pub(super) fn last_counts(node: &mut Node, file: &str, path: &Path, account: &mu
     }
 }
 
-/// Talos reads no such document.
+/// Records an error for each duplicate key, because Talos rejects such documents.
 pub(super) fn refuse(node: &Node, file: &str, path: &Path, account: &mut Account) {
     match &node.body {
         Body::Map(entries) => {
@@ -61,9 +63,9 @@ pub(super) fn refuse(node: &Node, file: &str, path: &Path, account: &mut Account
                 };
                 let path = path.key(name);
                 if let Some(line) = lines.insert(name, key.place.line) {
-                    let message = format!("is written twice, first on line {line}");
+                    let message = format!("duplicate key; the first one is on line {line}");
                     let origin = written(file, "", path.clone(), key.place);
-                    account.refuse(&origin, Fault::new(message).hint("remove one of them"));
+                    account.refuse(&origin, Fault::new(message).hint("remove one of the duplicate keys"));
                 }
                 refuse(child, file, &path, account);
             }

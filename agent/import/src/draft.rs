@@ -1,17 +1,17 @@
-//! The config in the making. It knows where each part came from, so that what is wrong with it is
-//! told in the words of the input.
+//! The config under construction. Each value records its origin, so that validation errors can
+//! point to the imported file.
 
 use machine_config::syntax::{MACHINE_CONFIG, Path, Step, Writer};
 use serde_json::{Map, Value, json};
 
 use super::input::Origin;
 
-/// The path of nested fields.
+/// Builds a config path from a list of nested keys.
 pub(super) fn at(keys: &[&str]) -> Path {
     keys.iter().fold(Path::root(), |path, key| path.key(key))
 }
 
-/// The order in which a person writes it.
+/// The order of fields in the generated config.
 const ORDER: [&[&str]; 23] = [
     &["machine", "role"],
     &["machine", "hostname"],
@@ -38,48 +38,48 @@ const ORDER: [&[&str]; 23] = [
     &["cluster", "allowSchedulingOnControlPlanes"],
 ];
 
-/// What becomes of a part that machines do not accept.
+/// What to do with a draft entry that fails config validation.
 #[derive(Clone, Copy)]
 pub(super) enum Fate {
-    /// The import is refused.
+    /// Fail the import.
     Stays,
-    /// It is left.
+    /// Drop the entry and report it as skipped.
     MayGo,
-    /// These fields of it are left; for any other the import is refused.
+    /// Drop the invalid field if it is one of these. Otherwise, fail the import.
     Without(&'static [&'static str]),
 }
 
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) at: Path,
-    /// An entry of the list there, rather than the value itself.
+    /// Whether `value` is appended to the list at `path`, instead of being the field's value.
     pub(super) adds: bool,
     pub(super) value: Value,
     pub(super) origin: Origin,
     pub(super) fate: Fate,
 }
 
-/// The parts so far.
+/// The values of the config under construction, each with its origin in the input.
 #[derive(Default)]
 pub(super) struct Draft(pub(super) Vec<Entry>);
 
 impl Draft {
-    /// Gives a field its value.
+    /// Sets a field. An invalid value fails the import.
     pub(super) fn set(&mut self, at: Path, value: impl Into<Value>, origin: Origin) {
         self.put(at, false, value.into(), origin, Fate::Stays);
     }
 
-    /// Gives a field its value, or leaves it where machines do not accept it.
+    /// Sets a field. An invalid value is skipped instead of failing the import.
     pub(super) fn try_set(&mut self, at: Path, value: impl Into<Value>, origin: Origin) {
         self.put(at, false, value.into(), origin, Fate::MayGo);
     }
 
-    /// Adds to a list.
+    /// Appends a value to a list. An invalid value fails the import.
     pub(super) fn add(&mut self, at: Path, value: Value, origin: Origin) {
         self.put(at, true, value, origin, Fate::Stays);
     }
 
-    /// Adds to a list, or leaves it where machines do not accept it.
+    /// Appends a value to a list. An invalid value is skipped instead of failing the import.
     pub(super) fn try_add(&mut self, at: Path, value: Value, origin: Origin) {
         self.put(at, true, value, origin, Fate::MayGo);
     }
@@ -94,13 +94,13 @@ impl Draft {
         });
     }
 
-    /// Whether anything is said of a field, or of a part of it.
+    /// Whether the field at `path`, or any field nested in it, is set.
     pub(super) fn has(&self, path: &Path) -> bool {
         let inside = |entry: &Entry| entry.at.prefixes().any(|prefix| prefix == *path);
         self.0.iter().any(inside)
     }
 
-    /// Puts the parts into the order in which a person writes them.
+    /// Sorts the entries into the order of `FIELD_ORDER`.
     pub(super) fn sort(&mut self) {
         let rank = |entry: &Entry| {
             let steps = entry.at.steps();
@@ -113,36 +113,36 @@ impl Draft {
         self.0.sort_by_key(rank);
     }
 
-    /// The text of a field that has one.
+    /// Returns the value of a string field, if it is set.
     pub(super) fn text(&self, keys: &[&str]) -> Option<&str> {
         let path = at(keys);
-        // What is said last counts.
+        // The value that was set last wins.
         let entry = self.0.iter().rev().find(|entry| entry.at == path)?;
         entry.value.as_str()
     }
 
-    /// The entries of a list, or what else is said of a field.
+    /// Returns all values that were set or appended at a path.
     pub(super) fn values(&self, keys: &[&str]) -> impl Iterator<Item = &Value> {
         let path = at(keys);
         let own = self.0.iter().filter(move |entry| entry.at == path);
         own.map(|entry| &entry.value)
     }
 
-    /// Where the text of a field is from.
+    /// Returns the origin of a field's current value.
     pub(super) fn origin(&self, keys: &[&str]) -> Option<Origin> {
         let path = at(keys);
         let entry = self.0.iter().rev().find(|entry| entry.at == path)?;
         Some(entry.origin.clone())
     }
 
-    /// Takes a field out, and gives where it was from.
+    /// Removes a field's current value and returns its origin.
     pub(super) fn take(&mut self, keys: &[&str]) -> Option<Origin> {
         let path = at(keys);
         let index = self.0.iter().rposition(|entry| entry.at == path)?;
         Some(self.0.remove(index).origin)
     }
 
-    /// The same draft with another value in one entry.
+    /// Returns a copy of the draft in which the entry at `index` has a different value.
     pub(super) fn with(&self, index: usize, value: Value) -> Self {
         let mut entries = self.0.clone();
         if let Some(entry) = entries.get_mut(index) {
@@ -151,7 +151,8 @@ impl Draft {
         Self(entries)
     }
 
-    /// The text, and which entry each path is from.
+    /// Renders the draft as YAML. Also returns the config path and index of each entry, to map
+    /// errors back to entries.
     pub(super) fn document(&self) -> (String, Vec<(String, usize)>) {
         let mut root = json!({ "machine": {}, "cluster": {} });
         let mut places = Vec::new();

@@ -1,4 +1,4 @@
-//! `etcd` of a `ClusterConfiguration`: the machines' own, or another.
+//! Imports the `etcd` section of a `ClusterConfiguration`, for both local and external etcd.
 
 use machine_config::syntax::Node;
 use machine_config::{Fault, Program};
@@ -9,14 +9,14 @@ use super::cluster;
 use super::draft::at;
 use super::input::{Item, Section, says_nothing};
 
-/// Arguments that say what every member is told anyway.
+/// etcd arguments that machines already set to these values, and that need no import.
 const ETCD: &[(&str, &str)] = &[
     ("data-dir", "/var/lib/etcd"),
     ("client-cert-auth", "true"),
     ("peer-client-cert-auth", "true"),
 ];
 
-/// Whether anybody may ask an etcd that is outside the cluster.
+/// Whether any external etcd endpoint uses plain `http://`.
 fn is_open(external: &Item) -> bool {
     let endpoints = external.node.get("endpoints").map(Node::entries);
     let mut texts = endpoints.into_iter().flatten().filter_map(Node::text);
@@ -26,25 +26,26 @@ fn is_open(external: &Item) -> bool {
 pub(super) fn carry(section: &mut Section, account: &mut Account) {
     let to = at(&["cluster", "etcd"]);
     let external = section.take("external");
-    // kubeadm keeps to it also where it names nobody: members of the machines' own would be another etcd.
+    // kubeadm uses `external` even without endpoints. Falling back to local members would create a
+    // different etcd cluster.
     if let Some(item) = external.as_ref().filter(|item| !item.node.is_nothing())
         && item.node.get("endpoints").is_none_or(says_nothing)
     {
-        let fault = Fault::new("names no endpoints of the etcd that is outside the cluster");
-        account.refuse(&item.origin, fault.hint("write them, or remove external"));
+        let fault = Fault::new("the external etcd has no endpoints");
+        account.refuse(&item.origin, fault.hint("add the endpoints, or remove etcd.external"));
     }
     let external = external.filter(|item| !item.is_empty());
     if let Some(item) = external.as_ref().filter(|item| is_open(item)) {
-        let fault = Fault::new("is asked without TLS, and machines ask an etcd over TLS alone");
-        let hint = "give it certificates, or remove external: control planes run etcd themselves";
+        let fault = Fault::new("the external etcd has an http:// endpoint, but machines connect to etcd only over TLS");
+        let hint = "enable TLS on the external etcd, or remove etcd.external so that the control planes run etcd";
         return account.refuse(&item.origin, fault.hint(hint));
     }
     if external.is_some() {
         account.leave_unless(
             section.take("local"),
             &[],
-            "is for members of the machines' own, and etcd.external says that there are none",
-            "remove one of the two",
+            "configures local etcd members, but etcd.external is also set",
+            "remove either etcd.local or etcd.external",
         );
     }
     account.section(external, |account, section| {
@@ -53,14 +54,14 @@ pub(super) fn carry(section: &mut Section, account: &mut Account) {
         account.leave_unless(
             section.take("httpEndpoints"),
             &[],
-            "etcd is asked over TLS alone",
-            "use the endpoints that want a certificate",
+            "machines connect to etcd only over TLS",
+            "use the endpoints that require a client certificate",
         );
         for name in ["caFile", "certFile", "keyFile"] {
             account.leave_unless(
                 section.take(name),
                 &[],
-                "is a file of another machine: what is in it belongs to externalEtcd of the secrets",
+                "refers to a file on the original machine; its content belongs in externalEtcd of the ClusterSecrets",
                 "machinectl gen secrets --etcd-ca FILE --etcd-certificate FILE --etcd-key FILE",
             );
         }
@@ -74,13 +75,13 @@ pub(super) fn carry(section: &mut Section, account: &mut Account) {
         account.leave_unless(
             section.take("dataDir"),
             &["/var/lib/etcd"],
-            "etcd's data stays in /var/lib/etcd, on its own partition",
-            "remove it",
+            "etcd's data is always in /var/lib/etcd, on its own partition",
+            "remove this setting",
         );
         cluster::images(
             section,
-            "etcd is the machine image's own, or of the registry in cluster.image",
-            "use --image for a registry",
+            "etcd always comes from the OS image, or from the registry in cluster.image",
+            "pass --image to pull etcd from a registry",
             account,
         );
     });

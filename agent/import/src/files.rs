@@ -1,4 +1,4 @@
-//! Files of the old machine that arguments name.
+//! Handles component arguments that refer to files on the original machine.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::account::Account;
 use super::args::Written;
 use super::input::Origin;
 
-/// Arguments that have a program read what another one names, the words that do, and the other one.
+/// Argument values that require a config file, as (argument, values, argument that names the file).
 const READERS: [(&str, &[&str], &str); 3] = [
     (
         "authorization-mode",
@@ -30,7 +30,7 @@ const READERS: [(&str, &[&str], &str); 3] = [
     ),
 ];
 
-/// Arguments whose file has a field of its own.
+/// Arguments whose file content has a dedicated config field, as (argument, field).
 const FIELDS: [(&str, &str); 6] = [
     ("admission-control-config-file", "admissionConfiguration"),
     ("audit-policy-file", "auditPolicy"),
@@ -40,8 +40,8 @@ const FIELDS: [(&str, &str); 6] = [
     ("config", "config"),
 ];
 
-/// Puts the file that an argument names into the config, if somebody has brought what is in it. What was mounted for it alone
-/// is not needed then.
+/// Embeds the file that `arg` refers to in the config, if it was given with `--file`, and returns
+/// whether it did. Removes a volume that mounted only that file.
 pub(super) fn brought(
     arg: &Written,
     volumes: &mut Vec<(Value, Origin)>,
@@ -69,12 +69,13 @@ pub(super) fn brought(
     true
 }
 
-/// Whether a program writes what the argument names: that may be missing, and nobody brings it.
+/// Whether the argument names a path that the component writes to. Such a path does not need to
+/// exist or be imported.
 pub(super) fn is_written(name: &str) -> bool {
     !reads_missing(name, "/-", |_| false)
 }
 
-/// Takes out arguments that name what is a document of the input.
+/// Removes arguments that refer to a file whose content is already a document of the input.
 pub(super) fn drop_given(args: &mut Vec<Written>, program: Program, account: &mut Account) {
     args.retain(|arg| {
         let given = account.given.iter();
@@ -82,13 +83,13 @@ pub(super) fn drop_given(args: &mut Vec<Written>, program: Program, account: &mu
         let Some((.., kind)) = given.next() else {
             return true;
         };
-        let why = format!("names a file, and the input has its {kind}");
-        account.leave(&arg.item.origin, &why, "nothing is needed");
+        let why = format!("refers to a file, but the {kind} document in the input is used instead");
+        account.leave(&arg.item.origin, &why, "no action is needed");
         false
     });
 }
 
-/// Tells of files that were brought and that no argument reads.
+/// Reports files that were given with `--file` but that no argument reads.
 pub(super) fn unused(account: &mut Account) {
     let all = account.files.keys();
     let unused: Vec<_> = all
@@ -96,14 +97,14 @@ pub(super) fn unused(account: &mut Account) {
         .cloned()
         .collect();
     for path in unused {
-        let why = format!("{path} is named by no argument that reads it");
-        account.leave(&Origin::Flag("--file"), &why, "leave it out");
+        let why = format!("no argument in the input reads the file {path}");
+        account.leave(&Origin::Flag("--file"), &why, "remove this --file option");
     }
 }
 
-/// Whether an argument names a file to read that no machine of ours has.
+/// Whether an argument makes the component read a file that will not exist on the machine.
 pub(super) fn lacks(program: Program, arg: &Written, volumes: &[(Value, Origin)]) -> bool {
-    // What the agent sets is refused for that, wherever it leads.
+    // Arguments that the agent sets are rejected later for that reason, whatever their path.
     if is_owned(program, &arg.name) {
         return false;
     }
@@ -112,7 +113,7 @@ pub(super) fn lacks(program: Program, arg: &Written, volumes: &[(Value, Origin)]
             let mounted = volume["mountPath"].as_str();
             mounted.is_some_and(|mounted| path.starts_with(mounted))
         };
-        // What is mounted is below another path of the host.
+        // Translate a path inside a volume mount to its host path.
         let mounted = volumes.iter().find(inside).map(|(volume, _)| {
             let [from, to] =
                 ["hostPath", "mountPath"].map(|name| volume[name].as_str().unwrap_or_default());
@@ -122,7 +123,8 @@ pub(super) fn lacks(program: Program, arg: &Written, volumes: &[(Value, Origin)]
     })
 }
 
-/// Takes out what would have a program read files that are named no more: it would not start without them.
+/// Removes argument values that depend on a skipped file argument. The component would not start
+/// without the file.
 pub(super) fn drop_readers(args: &mut Vec<Written>, left: &[String], account: &mut Account) {
     for (name, readers, file) in READERS {
         if !left.iter().any(|left| left == file) {
@@ -135,13 +137,13 @@ pub(super) fn drop_readers(args: &mut Vec<Written>, left: &[String], account: &m
                 return true;
             }
             let why = format!(
-                "{} reads what --{file} names, which is left out",
+                "{} needs the file given by --{file}, which was not imported",
                 reading.join(",")
             );
             account.leave(
                 &arg.item.origin,
                 &why,
-                "configure it anew, with a file below /var",
+                "configure this feature again, with a file under /var",
             );
             let rest = rest.join(",");
             arg.value = rest;

@@ -1,15 +1,15 @@
-//! What is to be said about a place of the input.
+//! A message about a position in an imported file.
 
 use std::fmt;
 
 use machine_config::Problem;
 
-/// A problem or a note, and which file it is about.
+/// An error, skipped value or note from an import, with the file that it refers to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
-    /// The file; empty for what is in none.
+    /// The input file's name. Empty if the finding does not refer to a file.
     pub file: String,
-    /// What is to be said, and where in the file. Never the value of a secret.
+    /// The message, hint and position in the file. Never contains the value of a secret.
     pub problem: Problem,
 }
 

@@ -1,4 +1,5 @@
-//! Which documents are this machine's: it begins its cluster or joins it, and kubeadm's commands take a document each, or none.
+//! Decides whether the imported machine bootstraps or joins its cluster, and whether the
+//! `InitConfiguration`, the `JoinConfiguration` or neither applies to it.
 
 use machine_config::Role;
 use machine_config::syntax::Node;
@@ -10,21 +11,22 @@ use super::draft::at;
 use super::input::Item;
 use super::node::addons;
 
-/// What a machine is made of.
+/// The `InitConfiguration` or `JoinConfiguration` that applies to the imported machine.
 pub(super) struct InitOrJoin {
     pub(super) init: Option<Item>,
     pub(super) join: Option<Item>,
-    /// It joins a cluster that is there.
+    /// Whether the machine joins an existing cluster.
     pub(super) joins: bool,
 }
 
-/// Whether a `JoinConfiguration` is of a control plane: null is as good as not written, and an empty mapping is not.
+/// Whether a `JoinConfiguration` is for a control plane. `controlPlane: null` counts as unset, but
+/// an empty mapping counts as set.
 pub(super) fn controls(join: &Item) -> bool {
     let said = join.node.get("controlPlane");
     said.is_some_and(|node| !node.is_nothing())
 }
 
-/// Whether an `InitConfiguration` is of another machine of the cluster than the one that is to be made.
+/// Whether an `InitConfiguration` describes a different machine than the one being imported.
 pub(super) fn is_anothers(init: &Item, words: &Words) -> bool {
     let new = words.like.is_some() && words.was.is_none();
     let name = name(init).filter(|name| !name.is_empty());
@@ -36,7 +38,8 @@ fn name(item: &Item) -> Option<&str> {
     registration.get("name").and_then(Node::text)
 }
 
-/// `has_cluster`: what all machines share is beside the documents.
+/// Selects the document that applies to the imported machine, and reports the other as skipped.
+/// `has_cluster` is whether the input has a `ClusterConfiguration`.
 pub(super) fn of(
     init: Option<Item>,
     join: Option<Item>,
@@ -44,11 +47,11 @@ pub(super) fn of(
     has_cluster: bool,
     account: &mut Account,
 ) -> InitOrJoin {
-    // What all machines share is also in the folder's other configs.
+    // The cluster-wide settings can also come from another config in the output directory.
     let knows = has_cluster || words.like.is_some();
     let worker = words.role == Some(Role::Worker);
     let first = match (init, join) {
-        // The first machine of a cluster begins it, and who comes later joins.
+        // The first machine bootstraps the cluster, and later machines join it.
         (Some(first), Some(later)) if worker || comes_later(&later, words) => {
             leave_first(&first, account);
             return joining(later, knows && worker, account);
@@ -87,14 +90,15 @@ pub(super) fn of(
     }
 }
 
-/// Whether the machine is one that joins, where the first one's document is there, too.
+/// Whether to use the `JoinConfiguration` when the input also has an `InitConfiguration`.
 fn comes_later(later: &Item, words: &Words) -> bool {
     let named = words.hostname.is_some() && name(later) == words.hostname.as_deref();
     let again = words.was == Some(Role::ControlPlane) && !controls(later);
     named || words.like.is_some() && !again
 }
 
-/// A machine that joins. A control plane's document says nothing of a worker: name, address and taints stay its own.
+/// Selects the `JoinConfiguration`. A control plane's document is skipped for a worker, because its
+/// name, address and taints do not apply.
 fn joining(later: Item, worker: bool, account: &mut Account) -> InitOrJoin {
     let anothers = worker && controls(&later);
     if anothers {
@@ -102,8 +106,8 @@ fn joining(later: Item, worker: bool, account: &mut Account) -> InitOrJoin {
             let server = server(&later).map(str::to_owned);
             cluster::endpoint(server, later.origin.clone(), account);
         }
-        let why = "is for a control plane, and this machine is a worker";
-        account.leave(&later.origin, why, "nothing is needed");
+        let why = "is for a control plane, but the imported machine is a worker";
+        account.leave(&later.origin, why, "no action is needed");
     }
     InitOrJoin {
         init: None,
@@ -112,14 +116,15 @@ fn joining(later: Item, worker: bool, account: &mut Account) -> InitOrJoin {
     }
 }
 
-/// Where a machine that joins finds the API.
+/// Returns the API server endpoint from the discovery settings of a `JoinConfiguration`.
 fn server(later: &Item) -> Option<&str> {
     let token = later.node.get("discovery")?.get("bootstrapToken")?;
     let server = token.get("apiServerEndpoint")?.text();
     server.filter(|server| !server.is_empty())
 }
 
-/// Where the first machine's API server is.
+/// Returns the API server's address from an `InitConfiguration`: `advertiseAddress`, or else
+/// kubelet's `node-ip`.
 fn address(first: &Item) -> Option<&str> {
     let somebodys = |text: &&str| !matches!(*text, "" | "0.0.0.0" | "::");
     let local = first.node.get("localAPIEndpoint");
@@ -137,7 +142,8 @@ fn address(first: &Item) -> Option<&str> {
     local.filter(somebodys).or_else(node)
 }
 
-/// What it says of the cluster counts for all of its machines.
+/// Reports the `InitConfiguration` as skipped. Add-ons that its `skipPhases` disables stay
+/// disabled, because they are cluster-wide.
 fn leave_first(first: &Item, account: &mut Account) {
     let phases = first.node.get("skipPhases").map(Node::entries);
     for addon in phases
@@ -148,14 +154,14 @@ fn leave_first(first: &Item, account: &mut Account) {
         let enabled = at(&["cluster", addon, "enabled"]);
         account.draft.set(enabled, false, first.origin.clone());
     }
-    let why = "is for the cluster's first machine, and this one joins";
-    account.leave(&first.origin, why, "nothing is needed");
+    let why = "is for the cluster's first machine, but the imported machine joins an existing cluster";
+    account.leave(&first.origin, why, "no action is needed");
 }
 
 fn leave_later(later: &Item, account: &mut Account) {
     account.leave(
         &later.origin,
-        "is for machines that join, and this is the cluster's first",
-        "import the file again for each of them, into the same folder and with --hostname",
+        "is for machines that join, but the imported machine is the cluster's first",
+        "import the file again for each joining machine, into the same directory and with --hostname",
     );
 }

@@ -1,4 +1,5 @@
-//! Values that are taken out of the documents one by one.
+//! Input values with their origin. The importer takes them out of their documents one by one, so
+//! that it can report the rest.
 
 use machine_config::syntax::{Body, Key, Node, Path, Place, nearest};
 use machine_config::{Fault, Problem};
@@ -7,19 +8,19 @@ use super::account::Account;
 use super::finding::Finding;
 use super::misplaced::belongs;
 
-/// Where a value is from.
+/// Where an imported value came from, for use in findings.
 #[derive(Debug, Clone)]
 pub(super) enum Origin {
-    /// It is written in a file.
+    /// A position in an input file.
     Written {
         file: String,
         kind: &'static str,
         path: Path,
         place: Place,
     },
-    /// A word of the command line.
+    /// The command line option with this name.
     Flag(&'static str),
-    /// Nobody wrote it.
+    /// A default or derived value that is not in the input. The string is shown in place of a path.
     Nowhere(&'static str),
 }
 
@@ -69,12 +70,12 @@ impl Origin {
         }
     }
 
-    /// Another place of the same document.
+    /// Returns the origin of another path and position in the same document.
     pub(super) fn elsewhere(&self, path: &Path, at: Place) -> Self {
         self.below(|_| path.clone(), at)
     }
 
-    /// `file:line`, for a sentence about another place.
+    /// Returns `file:line`, for a message that refers to this origin from another position.
     pub(super) fn spot(&self) -> String {
         match self {
             Self::Written { file, place, .. } => {
@@ -86,7 +87,7 @@ impl Origin {
     }
 }
 
-/// A value that nothing has become of yet.
+/// An input value that has not been imported or skipped yet, with its origin.
 #[derive(Debug)]
 pub(super) struct Item {
     pub(super) origin: Origin,
@@ -94,12 +95,12 @@ pub(super) struct Item {
 }
 
 impl Item {
-    /// Whether it says nothing: null, or a collection of nothing else.
+    /// Whether the value is null, an empty list, or a mapping that contains only such values.
     pub(super) fn is_empty(&self) -> bool {
         says_nothing(&self.node)
     }
 
-    /// The same as a document of this kind.
+    /// Returns a copy whose findings show `kind` as the document kind.
     pub(super) fn of(&self, kind: &'static str) -> Item {
         let mut origin = self.origin.clone();
         if let Origin::Written { kind: shown, .. } = &mut origin {
@@ -109,12 +110,13 @@ impl Item {
         Item { origin, node }
     }
 
-    /// Its text, if it is a single value.
+    /// Returns the text of a non-null scalar.
     pub(super) fn text(&self) -> Option<&str> {
         self.node.text().filter(|_| !self.node.is_nothing())
     }
 
-    /// The entries, if this is a mapping.
+    /// Splits a mapping into its fields. Returns the value unchanged as `Err` if it is not a
+    /// mapping.
     pub(super) fn into_fields(self) -> Result<Vec<(String, Item)>, Box<Item>> {
         let Body::Map(entries) = self.node.body else {
             return Err(Box::new(self));
@@ -128,7 +130,7 @@ impl Item {
         Ok(entries.into_iter().filter_map(field).collect())
     }
 
-    /// The entries, if this is a list.
+    /// Splits a list into its entries. Returns the value unchanged as `Err` if it is not a list.
     pub(super) fn into_entries(self) -> Result<Vec<Item>, Box<Item>> {
         let Body::List(entries) = self.node.body else {
             return Err(Box::new(self));
@@ -150,7 +152,8 @@ pub(super) fn says_nothing(node: &Node) -> bool {
     }
 }
 
-/// A mapping whose fields are taken out. What nobody takes is told of.
+/// An input mapping whose fields the importer takes one by one. Fields that are never taken are
+/// reported as skipped.
 pub(super) struct Section {
     fields: Vec<(String, Item)>,
     asked: Vec<&'static str>,
@@ -164,7 +167,7 @@ impl Section {
         }
     }
 
-    /// A field; none where nothing is written, which null is, too.
+    /// Removes and returns a field. Returns `None` if the field is missing or null.
     pub(super) fn take(&mut self, name: &'static str) -> Option<Item> {
         self.asked.push(name);
         let index = self.fields.iter().position(|(field, _)| field == name)?;
@@ -172,21 +175,22 @@ impl Section {
         (!item.node.is_nothing()).then_some(item)
     }
 
-    /// Where a field is, if it is there.
+    /// Returns the origin of a field without taking it.
     pub(super) fn origin(&self, name: &str) -> Option<Origin> {
         let field = self.fields.iter().find(|(field, _)| field == name);
         field.map(|(_, item)| item.origin.clone())
     }
 
-    /// What nobody asked for.
+    /// Reports every non-empty field that was not taken as skipped.
     pub(super) fn close(self, account: &mut Account) {
         for (name, item) in self.fields.into_iter().filter(|(_, item)| !item.is_empty()) {
             if let Some((owner, instead)) = belongs(&item.origin, &name) {
-                let why = format!("is a field of {owner}: kubeadm reads over it here");
+                let why = format!("is a field of {owner}, and kubeadm ignores it at this position");
                 account.leave(&item.origin, &why, instead);
                 continue;
             }
-            // Nobody reads that many suggestions, and each costs.
+            // Stop computing suggestions after many findings: they are expensive and would not be
+            // read.
             let near = if account.is_long() {
                 None
             } else {
@@ -194,7 +198,7 @@ impl Section {
             };
             let instead = match near {
                 Some(near) => format!("did you mean {near}?"),
-                None => "nothing is known of it; say it with a field of MachineConfig".to_owned(),
+                None => "the importer does not know this field; set the equivalent MachineConfig field manually".to_owned(),
             };
             account.leave(&item.origin, account.unknown, instead);
         }

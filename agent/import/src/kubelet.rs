@@ -1,4 +1,4 @@
-//! `KubeletConfiguration`, and the kubelet's arguments.
+//! Imports a `KubeletConfiguration` and kubelet's command line arguments.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,8 @@ use super::files;
 use super::input::Item;
 use super::{resolvers, taints};
 
-/// Fields that say what every kubelet is told anyway.
+/// `KubeletConfiguration` fields that machines already set to these values, and that need no
+/// import.
 const SAME: &[(&str, &str)] = &[
     ("authentication.anonymous.enabled", "false"),
     ("authentication.webhook.enabled", "true"),
@@ -39,15 +40,15 @@ const SAME: &[(&str, &str)] = &[
     ("staticPodPath", "/etc/kubernetes/manifests"),
 ];
 
-/// Fields that name files, which kubelet does not start without, or no pod.
+/// Fields that refer to a file without which kubelet or its pods cannot start.
 const READ: &[&str] = &["resolvConf", "tlsCertFile", "tlsPrivateKeyFile"];
 
-const OLD_FILE: &str = "names a file of the old machine";
+const OLD_FILE: &str = "refers to a file that exists only on the original machine";
 
-/// Where the agent's choice is another than kubelet's for what is not written.
+/// Fields for which the agent's default differs from kubelet's default.
 const CHOSEN: &[&str] = &["shutdownGracePeriod", "shutdownGracePeriodCriticalPods"];
 
-/// Arguments that say what every kubelet is told anyway.
+/// kubelet arguments that match what machines already use, and that need no import.
 const SAME_ARGS: &[(&str, &str)] = &[
     ("cgroup-driver", "systemd"),
     ("config", "/var/lib/kubelet/config.yaml"),
@@ -93,8 +94,8 @@ pub(super) fn configuration(item: Option<Item>, account: &mut Account) {
     }
 }
 
-/// Carries over what a field holds, down to single values and lists: so that what machines do not
-/// accept of it is left without the rest.
+/// Imports a field recursively, one scalar or list at a time, so that an invalid value is skipped
+/// without its siblings.
 fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
     if matches!(item.node.body, Body::Map(_)) {
         for (name, field) in account.fields(item) {
@@ -108,10 +109,10 @@ fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
         return;
     }
     if shown == "resolvConf" && text == Some("/etc/resolv.conf") {
-        let instead = "nothing is needed: it has the same name servers";
+        let instead = "no action is needed: that file lists the same DNS servers";
         return account.leave(
             &item.origin,
-            "is the machine's own, /run/systemd/resolve/resolv.conf",
+            "is replaced by the machine's /run/systemd/resolve/resolv.conf",
             instead,
         );
     }
@@ -120,18 +121,18 @@ fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
             || shown == "volumePluginDir" && path.starts_with("/usr/")
     };
     if text.is_some_and(lacks) {
-        account.leave(&item.origin, OLD_FILE, "leave it out");
+        account.leave(&item.origin, OLD_FILE, "remove this setting");
         return;
     }
     if is_unset(shown, &item.node) {
         let version = account.draft.text(&["cluster", "kubernetesVersion"]);
         let version = version.and_then(|text| text.parse::<KubernetesVersion>().ok());
-        // Before 1.21 the agent chooses nothing either.
+        // Before Kubernetes 1.21, the agent does not set these fields either.
         if CHOSEN.contains(&shown) && version.is_none_or(|version| version.at_least(21)) {
             account.leave(
                 &item.origin,
-                "is not written, as kubelet reads it: pods get the agent's time to end at a shutdown",
-                format!("write {shown} into machine.kubelet.extraConfig for another"),
+                "counts as unset for kubelet, so pods get the agent's default grace period at shutdown",
+                format!("set {shown} in machine.kubelet.extraConfig to use a different period"),
             );
         }
         return;
@@ -139,21 +140,22 @@ fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
     pass_on(item, to, account);
 }
 
-/// Sets a field to the input's value, whatever its shape.
+/// Copies an input value of any type to the config field `to`. The value is skipped if it fails
+/// validation.
 pub(super) fn pass_on(item: Item, to: &Path, account: &mut Account) {
     match value(&item.node) {
         Some(value) => account.draft.try_set(to.clone(), value, item.origin),
         None => {
-            let fault = Fault::new("holds a number that JSON has no form for");
-            account.refuse(&item.origin, fault.hint("quote it"));
+            let fault = Fault::new("contains a number that cannot be represented in JSON");
+            account.refuse(&item.origin, fault.hint("put the value in quotes"));
         }
     }
 }
 
-/// What kubelet reads as not written: kubeadm prints fields in that form.
+/// Whether kubelet treats the value as unset. kubeadm prints unset fields as `""`, `0` or `0s`.
 fn is_unset(shown: &str, node: &Node) -> bool {
     match &node.body {
-        // Here it means that there is no file to read.
+        // An empty `resolvConf` is meaningful: kubelet then reads no file.
         _ if shown == "resolvConf" => false,
         Body::Scalar { text, .. } if shown.starts_with("logging.") => {
             matches!(text.as_str(), "" | "0" | "0s")
@@ -163,7 +165,8 @@ fn is_unset(shown: &str, node: &Node) -> bool {
     }
 }
 
-/// A value of any shape; none where it holds what JSON has no form for.
+/// Converts a YAML node to JSON. Returns `None` if the node contains a value that JSON cannot
+/// represent.
 fn value(node: &Node) -> Option<Value> {
     match &node.body {
         Body::Scalar { text, plain: true } => older(text),
@@ -184,7 +187,7 @@ fn value(node: &Node) -> Option<Value> {
     }
 }
 
-/// Arguments of the kubelet; some have fields of their own.
+/// Imports kubelet's command line arguments. Some of them become dedicated config fields.
 pub(super) fn arguments(item: Option<Item>, account: &mut Account) {
     let mut rest = Vec::new();
     for mut arg in args::read(item, account) {
@@ -200,7 +203,7 @@ pub(super) fn arguments(item: Option<Item>, account: &mut Account) {
                 account.draft.set(path, arg.value.as_str(), origin);
                 true
             }
-            // Who signs the certificate looks for the field.
+            // The signer of kubelet serving certificates checks the config field, not the flag.
             "rotate-server-certificates" if arg.value == "true" => {
                 let path = ["machine", "kubelet", "extraConfig", "serverTLSBootstrap"];
                 let origin = arg.item.origin.clone();
@@ -222,7 +225,7 @@ pub(super) fn arguments(item: Option<Item>, account: &mut Account) {
     rest.retain(|arg| {
         let lacks = !given(arg) && files::lacks(Program::Kubelet, arg, &[]);
         if lacks {
-            account.leave(&arg.item.origin, OLD_FILE, "leave it out");
+            account.leave(&arg.item.origin, OLD_FILE, "remove this argument");
             left.push(arg.name.clone());
         }
         !lacks
@@ -232,7 +235,8 @@ pub(super) fn arguments(item: Option<Item>, account: &mut Account) {
     args::carry(rest, SAME_ARGS, &to, account);
 }
 
-/// One address, or one of each family.
+/// Imports `--node-ip`, which is one address or one for each IP family. Returns `false` if the
+/// value cannot be parsed.
 fn node_ip(arg: &Written, account: &mut Account) -> bool {
     let ips = arg
         .value
@@ -246,18 +250,18 @@ fn node_ip(arg: &Written, account: &mut Account) -> bool {
         if ip.is_unspecified() {
             account.leave(
                 origin,
-                "stands for the machine's own address, which it finds by itself",
-                "machine.nodeAddress.subnets says which one, where it has several",
+                "is an unspecified address; the machine detects its node address automatically",
+                "if the machine has several addresses, select one with machine.nodeAddress.subnets",
             );
         } else if index == 0 {
             let path = at(&["machine", "kubelet", "nodeIP"]);
             account.draft.set(path, ip.to_string(), origin.clone());
         } else {
-            let why = format!("{ip}: the address of the other family is found by itself");
+            let why = format!("{ip} is not imported: the node address of the second IP family is detected automatically");
             account.leave(
                 origin,
                 &why,
-                "machine.nodeAddress.subnets says which one, where it has several",
+                "if the machine has several addresses, select one with machine.nodeAddress.subnets",
             );
         }
     }
@@ -276,7 +280,8 @@ fn labels(arg: &Written, account: &mut Account) -> bool {
     true
 }
 
-/// `key=value:Effect` or `key:Effect`, separated by commas.
+/// Imports `--register-with-taints`, a comma-separated list of `key=value:Effect` or `key:Effect`.
+/// Returns `false` if the value cannot be parsed.
 fn taints(arg: &Written, account: &mut Account) -> bool {
     let read = |text: &str| {
         let (mark, effect) = text.trim().rsplit_once(':')?;

@@ -1,12 +1,12 @@
-//! Other tools' configs turned into a `MachineConfig`.
+//! Converts kubeadm and Talos configs into a `MachineConfig`. This crate does no I/O.
 //!
-//! Nothing of the input gets lost silently. Each value is carried over, is what a machine does
-//! anyway, or is among the findings with its place, the reason and what to do instead. The rooms:
-//! `documents` (of all inputs, by kind), `doubled` and `misplaced` (what kubeadm reads over), `input` (values that are
-//! taken out of them), `account` (what became of each), `credentials` (what a
-//! config has no place for), `files` and `volumes` (of the old machine), `draft` (the config in
-//! the making, which knows where its parts came from), `settle` (the draft against what machines accept), `turn` (whether a machine
-//! begins its cluster), `offer` (what is right instead), and one for each part of kubeadm's documents. `talos` has rooms of its own.
+//! The entry points are `import_kubeadm` and `import_talos`. `documents` parses the input, and a
+//! module for each section takes values out of it and adds them to a `ConfigDraft`. `validation`
+//! then checks the draft with the config parser, and reports problems at their position in the
+//! input.
+//!
+//! Invariant: no input value is lost silently. Each value is imported, matches what machines do by
+//! default, or is reported as a [`Finding`] with its position, the reason and an alternative.
 
 mod account;
 mod args;
@@ -51,94 +51,98 @@ use machine_pki::Secret;
 use account::Account;
 use input::Origin;
 
-/// One input.
+/// One input file of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// What findings call it: a file's name.
+    /// The file name to show in findings.
     pub name: String,
-    /// What it holds.
+    /// The file's content.
     pub bytes: Vec<u8>,
 }
 
-/// What the input does not say, or what is to be said otherwise.
+/// Command line options and cluster facts that complete or override the values in the imported
+/// files.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Words {
-    /// The cluster's id, which only its secrets give.
+    /// The cluster ID, which is derived from the cluster's secrets.
     pub cluster_id: String,
-    /// The cluster's name.
+    /// The cluster name from `--name`.
     pub name: Option<String>,
-    /// Where everyone reaches the Kubernetes API, `host:port`.
+    /// The control plane endpoint from `--endpoint`, as `host:port`.
     pub endpoint: Option<String>,
-    /// The machine's name.
+    /// The machine's hostname from `--hostname`.
     pub hostname: Option<String>,
-    /// What the machine is for.
+    /// The machine's role from `--role`.
     pub role: Option<Role>,
-    /// The Kubernetes version.
+    /// The Kubernetes version from `--kubernetes-version`.
     pub kubernetes_version: Option<String>,
-    /// `embedded` or a registry prefix.
+    /// The source of the control plane images from `--image`: `embedded` or a registry prefix.
     pub image: Option<String>,
-    /// `bridge` or `none`.
+    /// The pod network from `--network-addon`: `bridge` or `none`.
     pub network_addon: Option<String>,
-    /// The range of pod addresses.
+    /// The pod subnet from `--pod-subnet`.
     pub pod_subnet: Option<String>,
-    /// An address that control planes hold by turns.
+    /// The control planes' virtual IP from `--virtual-ip`.
     pub virtual_ip: Option<String>,
-    /// Texts of files that arguments of control plane components name, by their path on the old machine.
+    /// The contents of files that control plane arguments refer to, keyed by their path on the
+    /// original machine. They come from `--file`.
     pub files: BTreeMap<String, String>,
-    /// The config of a machine that the cluster has, and what a person calls it: where the input does not say what all
-    /// machines share, that does. Whoever comes now joins.
+    /// The file name and config of an existing machine in the cluster. It supplies the cluster-wide
+    /// settings that the input lacks. If it is set, a new machine joins that cluster.
     pub like: Option<(String, Secret)>,
-    /// What the machine is already, where its config is made anew.
+    /// The machine's current role, if the import replaces an existing config of this machine.
     pub was: Option<Role>,
 }
 
-/// What was made.
+/// The result of a successful import.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Imported {
-    /// The `MachineConfig` document. [`machine_config::read`] accepts it.
+    /// The generated `MachineConfig` document, which [`machine_config::read`] accepts.
     pub config: String,
-    /// What of the input is not in it, in the input's order.
+    /// The input values that were not imported, in input order.
     pub left: Vec<Finding>,
-    /// What is in it in another form than one might expect.
+    /// Notes about values that were imported in a form that the user may not expect.
     pub notes: Vec<Finding>,
-    /// How the machine comes into its cluster.
+    /// The machine's cluster and role, and whether it bootstraps or joins the cluster.
     pub membership: Membership,
-    /// What belongs into its secrets.
+    /// The credentials found in the input, which belong in the cluster secrets.
     pub credentials: Credentials,
 }
 
-/// What decides which secrets a machine's config goes with, as far as the input says it.
+/// The facts from the input that determine which cluster secrets the imported config needs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership {
-    /// The cluster's name, or the nearest that it can have.
+    /// The cluster's name, converted to a valid name if necessary.
     pub cluster: Option<String>,
-    /// What the machine is for.
+    /// The machine's role, if known.
     pub role: Option<Role>,
-    /// It joins a cluster that is there: it is no cluster's first.
+    /// Whether the machine joins an existing cluster instead of bootstrapping a new one.
     pub joins: bool,
-    /// etcd is outside the cluster's machines.
+    /// Whether the cluster uses an external etcd.
     pub external_etcd: bool,
 }
 
-/// Why nothing was made.
+/// The reasons why an import produced no config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("import kubeadm's documents: {} problems", .problems.len())]
+#[error("cannot import the config: {} problems", .problems.len())]
 pub struct Refused {
-    /// Every problem, in the input's order. Never empty.
+    /// All problems, in input order. Never empty.
     pub problems: Vec<Finding>,
-    /// How the machine would come into its cluster.
+    /// The machine's cluster and role, as far as the input specifies them.
     pub membership: Membership,
-    /// Ranges for pods that are apart from everything that the input names.
+    /// A suggested pod subnet that overlaps no address in the input.
     pub pod_subnet: String,
 }
 
-/// Turns kubeadm's documents into the `MachineConfig` of one machine.
+/// Converts kubeadm config documents into the `MachineConfig` of one machine.
 ///
 /// # Errors
-/// Every problem of the input, and everything that neither it nor the words say.
+///
+/// Returns all problems in the input, and all required values that neither the input nor the
+/// options specify.
 pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     let mut account = Account::default();
-    account.unknown = "is no field of kubeadm's";
+    account.unknown = "is not a known kubeadm field";
     account.files.clone_from(&words.files);
     let mut found = documents::read(sources, &mut account);
     if !account.problems.is_empty() {
@@ -152,12 +156,13 @@ pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
         like::cluster(name, config, &mut account);
         account.leave(
             &Origin::Nowhere(documents::CLUSTER),
-            &format!("is not among the input: what all machines share is as in {name}"),
-            "add it to say it otherwise",
+            &format!("is missing from the input, so the cluster-wide settings are copied from {name}"),
+            "add a ClusterConfiguration to use different settings",
         );
     }
     let others = words.like.as_ref().map(|(_, config)| config);
-    // Of a machine that is made anew it may be the address, which may be another now.
+    // Do not copy the endpoint when a machine is imported again: it may be that machine's old
+    // address.
     if let Some(config) = others.filter(|_| words.was.is_none()) {
         like::endpoint(config, &mut account);
     }
@@ -170,8 +175,8 @@ pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     if account.joins && !found.has(documents::KUBELET) {
         account.leave(
             &Origin::Nowhere(documents::KUBELET),
-            "is not among the input, and kubeadm join takes it from the cluster: kubelet keeps its defaults",
-            "add it; it is in kube-system's ConfigMap kubelet-config (kubelet-config-1.x before 1.24)",
+            "is missing from the input, so kubelet keeps its defaults; kubeadm join would read this document from the cluster",
+            "add the KubeletConfiguration from the ConfigMap kubelet-config in kube-system (kubelet-config-1.x before 1.24)",
         );
     }
     kubelet::configuration(found.take(documents::KUBELET), &mut account);
@@ -184,8 +189,8 @@ pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     if !had_cluster && like.is_none() {
         account.leave(
             &Origin::Nowhere(documents::CLUSTER),
-            "is not among the input: what all machines share keeps its defaults",
-            "add it; kubeadm keeps it as ClusterConfiguration in kube-system's ConfigMap kubeadm-config",
+            "is missing from the input, so the cluster-wide settings keep their defaults",
+            "add the ClusterConfiguration from the ConfigMap kubeadm-config in kube-system",
         );
     }
     said(words, &mut account);
@@ -193,10 +198,11 @@ pub fn kubeadm(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     account.settle(&validation::KUBEADM)
 }
 
-/// What only the words say.
+/// Adds the cluster ID, the networking options from the command line and the control plane endpoint
+/// to the draft.
 fn said(words: &Words, account: &mut Account) {
     use draft::at;
-    let id = Origin::Nowhere("the cluster's id");
+    let id = Origin::Nowhere("the cluster ID");
     account
         .draft
         .set(at(&["cluster", "id"]), words.cluster_id.as_str(), id);
@@ -237,7 +243,7 @@ fn said(words: &Words, account: &mut Account) {
         }
     }
     if let Some((endpoint, origin)) = account.endpoint.take() {
-        // With Kubernetes' port where none is given, as kubeadm takes it.
+        // Like kubeadm, use the default Kubernetes API port if none is given.
         let whole = endpoint.parse::<Endpoint>();
         let own = account.draft.text(&["machine", "kubelet", "nodeIP"]);
         if let Ok(endpoint) = &whole
@@ -245,15 +251,15 @@ fn said(words: &Words, account: &mut Account) {
             && endpoint.port() != Endpoint::DEFAULT_PORT
         {
             let fault = Fault::new(format!(
-                "leads to this machine's own API server at {endpoint}, which always listens on {}",
+                "the endpoint {endpoint} points to this machine's own API server, which always listens on port {}",
                 Endpoint::DEFAULT_PORT
             ));
             let hint = if leads_back(endpoint) {
-                "say --endpoint: a control plane's address, or that of what is in front of them"
+                "pass --endpoint with the address of a control plane or its load balancer"
                     .to_owned()
             } else {
                 format!(
-                    "say --endpoint {} for each of the cluster's machines",
+                    "pass --endpoint {} when importing each machine of the cluster",
                     endpoint.host()
                 )
             };
@@ -265,7 +271,8 @@ fn said(words: &Words, account: &mut Account) {
     }
 }
 
-/// Whether each machine finds itself there: what listened beside kubeadm's API servers does not come along.
+/// Whether the endpoint is a loopback address or `localhost`. A local proxy that listened there on
+/// the kubeadm machines is not imported.
 fn leads_back(endpoint: &Endpoint) -> bool {
     let address = endpoint.host().parse::<IpAddr>();
     address.map_or(endpoint.host() == "localhost", |address| {

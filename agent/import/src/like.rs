@@ -1,4 +1,4 @@
-//! What all machines of a cluster share, from the config of one that it has.
+//! Copies cluster-wide settings from the config of an existing machine in the cluster.
 
 use machine_config::Fault;
 use machine_config::syntax::machine_document;
@@ -9,13 +9,15 @@ use super::account::Account;
 use super::draft::at;
 use super::input::Origin;
 
-/// Fields that follow from the secrets and the words.
+/// Fields of `cluster` that are not copied, because they come from the secrets and the command
+/// line.
 const OTHERS: [&str; 2] = ["id", "controlPlaneEndpoint"];
 
-/// Takes over its part `cluster`, but for what was said already.
+/// Copies the `cluster` section of an existing config, except for fields that the draft already
+/// has.
 pub(super) fn cluster(name: &str, config: &Secret, account: &mut Account) {
     let Some(document) = machine_document(config.expose()) else {
-        let fault = Fault::new(format!("{name} holds no MachineConfig document"));
+        let fault = Fault::new(format!("{name} contains no MachineConfig document"));
         return account.refuse(&origin(), fault);
     };
     let fields = document.get("cluster").and_then(Value::as_object);
@@ -28,7 +30,7 @@ pub(super) fn cluster(name: &str, config: &Secret, account: &mut Account) {
     endpoint(config, account);
 }
 
-/// Takes over where everyone reaches the API, unless that is said already.
+/// Copies the control plane endpoint from an existing config, unless an endpoint is already set.
 pub(super) fn endpoint(config: &Secret, account: &mut Account) {
     if account.endpoint.is_some() {
         return;
@@ -38,7 +40,8 @@ pub(super) fn endpoint(config: &Secret, account: &mut Account) {
     account.endpoint = endpoint.map(|endpoint| (endpoint.to_owned(), origin()));
 }
 
-/// Takes over what the first machine alone was told of the cluster: its documents are not those of the others.
+/// Copies the endpoint and the disabled add-ons. With kubeadm, these may appear only in the first
+/// machine's documents.
 pub(super) fn first(config: &Secret, account: &mut Account) {
     endpoint(config, account);
     let document = machine_document(config.expose()).unwrap_or_default();

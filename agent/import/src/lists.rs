@@ -1,4 +1,5 @@
-//! Arguments whose value is a list: one word that machines do not accept takes the others not with it.
+//! Removes invalid elements from arguments with comma-separated values, so that the valid elements
+//! are still imported.
 
 use machine_config::Fault;
 use serde_json::Value;
@@ -6,11 +7,12 @@ use serde_json::Value;
 use super::draft::Draft;
 use super::validation::place_of;
 
-/// How often a draft is judged for the sake of single words, and how long a list may be for that.
+/// The maximum number of extra draft validations that one import may run to find invalid list
+/// elements.
 pub(super) const PROBES: usize = 400;
 const LONGEST: usize = 60;
 
-/// Lists of names. What another argument holds may be a password, which nobody repeats.
+/// Arguments whose elements may be quoted in findings. Other arguments could contain a password.
 const NAMES: [&str; 7] = [
     "authorization-mode",
     "controllers",
@@ -21,8 +23,9 @@ const NAMES: [&str; 7] = [
     "tls-cipher-suites",
 ];
 
-/// An argument without the words that are wrong, if any other is left, and what is wrong with each; none where the whole of it
-/// is wrong.
+/// Removes the invalid elements from the list argument at `index`. Returns the remaining argument,
+/// if any elements are left, and an error for each removed element. Returns `None` if the problem
+/// cannot be traced to single elements.
 pub(super) fn without(
     draft: &Draft,
     index: usize,
@@ -48,7 +51,8 @@ pub(super) fn without(
             words.clear();
             break;
         }
-        // Taking out another word changes nothing of what is said; or it brings up what was not looked at before.
+        // Find the element whose removal changes the error. Removing any other element leaves the
+        // error the same.
         let mut order: Vec<_> = (0..words.len()).collect();
         order.sort_by_key(|at| !is_named(words.get(*at).copied().unwrap_or_default(), &wrong));
         let (at, next) = order.into_iter().find_map(|at| {
@@ -71,7 +75,8 @@ fn is_named(word: &str, fault: &Fault) -> bool {
     !name.is_empty() && fault.message.contains(name)
 }
 
-/// What is wrong with an entry that has this value. The outer is none when nobody looks any more.
+/// Validates the draft with `value` in the entry at `index`, and returns that entry's error, if
+/// any. The outer `None` means that the probe limit is reached.
 fn judged(draft: &Draft, index: usize, value: Value, probes: &mut usize) -> Option<Option<Fault>> {
     *probes = probes.checked_sub(1)?;
     let (document, places) = draft.with(index, value).document();
@@ -88,7 +93,7 @@ fn judged(draft: &Draft, index: usize, value: Value, probes: &mut usize) -> Opti
     }))
 }
 
-/// Names the word, and says whether others stay.
+/// Adds the element's name to the error, and a hint if the other elements are kept.
 fn told(word: &str, named: bool, stay: bool, fault: Fault) -> Fault {
     let name = word.split('=').next().unwrap_or(word);
     let message = if named && !fault.message.contains(name) {
@@ -100,6 +105,6 @@ fn told(word: &str, named: bool, stay: bool, fault: Fault) -> Fault {
         return Fault { message, ..fault };
     }
     let hint = fault.hint.map(|hint| format!("{hint}; "));
-    let hint = hint.unwrap_or_default() + "the list's others stay";
+    let hint = hint.unwrap_or_default() + "the other values in the list are imported";
     Fault::new(message).hint(hint)
 }

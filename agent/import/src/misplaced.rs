@@ -1,9 +1,9 @@
-//! Fields of kubeadm's that people write where it does not look for them.
+//! Recognizes kubeadm fields that are in the wrong document or at the wrong indentation level.
 
 use super::documents::{CLUSTER, INIT, JOIN};
 use super::input::Origin;
 
-/// Top fields of kubeadm's documents.
+/// The top-level fields of each kubeadm document kind.
 const TOP: [(&str, &[&str]); 3] = [
     (
         CLUSTER,
@@ -35,7 +35,7 @@ const TOP: [(&str, &[&str]); 3] = [
     (JOIN, &["controlPlane", "discovery"]),
 ];
 
-/// Fields of top fields: without their indentation they are beside it.
+/// Nested fields, by parent. They end up at the top level if their indentation is missing.
 const BELOW: [(&str, &[&str]); 4] = [
     ("apiServer", &["certSANs", "timeoutForControlPlane"]),
     ("localAPIEndpoint", &["advertiseAddress", "bindPort"]),
@@ -52,7 +52,8 @@ const BELOW: [(&str, &[&str]); 4] = [
     ),
 ];
 
-/// Of which document, or of which field, a top field of this name is, and how it gets there.
+/// For a misplaced top-level field, returns the document kind or parent field that it belongs to,
+/// and a hint.
 pub(super) fn belongs(origin: &Origin, name: &str) -> Option<(&'static str, &'static str)> {
     let Origin::Written { kind, path, .. } = origin else {
         return None;
@@ -64,6 +65,6 @@ pub(super) fn belongs(origin: &Origin, name: &str) -> Option<(&'static str, &'st
         let found = table.iter().find(|(_, fields)| fields.contains(&name));
         found.map(|(owner, _)| *owner)
     };
-    let document = owner(&TOP).map(|owner| (owner, "move it there"));
-    document.or_else(|| owner(&BELOW).map(|owner| (owner, "indent it, below that")))
+    let document = owner(&TOP).map(|owner| (owner, "move the field to that document"));
+    document.or_else(|| owner(&BELOW).map(|owner| (owner, "indent the field under that parent")))
 }

@@ -1,4 +1,4 @@
-//! `InitConfiguration` and `JoinConfiguration`: one machine.
+//! Imports the per-machine settings of kubeadm's `InitConfiguration` and `JoinConfiguration`.
 
 use machine_config::{Fault, Role};
 
@@ -9,7 +9,7 @@ use super::init_or_join::{self, InitOrJoin};
 use super::input::{Item, Origin, Section};
 use super::{cluster, kubelet, taints};
 
-/// How containerd's socket is written.
+/// The accepted spellings of containerd's socket path.
 const CONTAINERD: &[&str] = &[
     "unix:///run/containerd/containerd.sock",
     "unix:///var/run/containerd/containerd.sock",
@@ -17,7 +17,7 @@ const CONTAINERD: &[&str] = &[
     "/var/run/containerd/containerd.sock",
 ];
 
-/// How long kubeadm waits for what, by default.
+/// kubeadm's default timeouts, by field name.
 const TIMEOUTS: [(&str, &str); 7] = [
     ("controlPlaneComponentHealthCheck", "4m0s"),
     ("discovery", "5m0s"),
@@ -28,10 +28,11 @@ const TIMEOUTS: [(&str, &str); 7] = [
     ("upgradeManifests", "5m0s"),
 ];
 
-const NO_TOKEN: &str = "a machine needs its config and secrets alone to join";
-const NO_UPLOAD: &str = "keys are in ClusterSecrets and never uploaded";
+const NO_TOKEN: &str = "is not needed: a machine joins with only its config and secrets";
+const NO_UPLOAD: &str = "is not needed: CA keys are in ClusterSecrets and are never uploaded to the cluster";
 
-/// Gives whether it joins a cluster that is there.
+/// Imports the machine's role, hostname and node settings. Returns whether the machine joins an
+/// existing cluster.
 pub(super) fn machine(
     init: Option<Item>,
     join: Option<Item>,
@@ -55,8 +56,8 @@ pub(super) fn machine(
     if let (Some(word), Some((role, origin))) = (words.role, &role)
         && word != *role
     {
-        let fault = Fault::new(format!("is for a {role}, but --role says {word}"));
-        account.refuse(origin, fault.hint("leave out one of them"));
+        let fault = Fault::new(format!("is for a machine with the role {role}, but --role is {word}"));
+        account.refuse(origin, fault.hint("remove either the option or the document"));
     }
     let word = words.role.map(|word| (word, Origin::Flag("--role")));
     let role = word.or(role);
@@ -74,7 +75,7 @@ pub(super) fn machine(
         shared(section, role, words, account);
         let local = section.take("localAPIEndpoint");
         local_endpoint(local, true, account);
-        // The API server is advertised at the node's address.
+        // kubeadm advertises the API server at the node's address.
         let node = ["machine", "kubelet", "nodeIP"];
         if account.endpoint.is_none()
             && let Some(origin) = account.draft.origin(&node)
@@ -83,22 +84,22 @@ pub(super) fn machine(
             cluster::endpoint(text, origin, account);
         }
         if anothers && let Some(origin) = account.draft.take(&node) {
-            let why = "is the address of the cluster's first machine, and this is another";
+            let why = "is the address of the cluster's first machine, not of the imported machine";
             account.leave(
                 &origin,
                 why,
-                "machine.kubelet.nodeIP says which, where this one has several",
+                "if the imported machine has several addresses, select one with machine.kubelet.nodeIP",
             );
         }
         for token in account.entries(section.take("bootstrapTokens")) {
             account.leave(
                 &token.origin,
                 NO_TOKEN,
-                "bootstrapToken in ClusterSecrets is the machines' own",
+                "machines use the bootstrapToken in ClusterSecrets",
             );
         }
         let key = section.take("certificateKey");
-        account.leave_unless(key, &[], NO_UPLOAD, "remove it");
+        account.leave_unless(key, &[], NO_UPLOAD, "remove this setting");
     });
     account.section(join, |account, section| {
         shared(section, role, words, account);
@@ -106,7 +107,7 @@ pub(super) fn machine(
         account.section(controls, |account, section| {
             local_endpoint(section.take("localAPIEndpoint"), false, account);
             let key = section.take("certificateKey");
-            account.leave_unless(key, &[], NO_UPLOAD, "remove it");
+            account.leave_unless(key, &[], NO_UPLOAD, "remove this setting");
         });
         let discovery = section.take("discovery");
         account.section(discovery, |account, section| {
@@ -115,14 +116,14 @@ pub(super) fn machine(
         account.leave_unless(
             section.take("caCertPath"),
             &["/etc/kubernetes/pki/ca.crt"],
-            "the cluster's CA is in ClusterSecrets",
-            "remove it",
+            "the cluster's CA certificate comes from ClusterSecrets",
+            "remove this setting",
         );
     });
     joins
 }
 
-/// The parts of a cluster that a phase brings.
+/// Returns the add-ons that a kubeadm phase installs, by their key under `cluster`.
 pub(super) fn addons(phase: Option<&str>) -> &'static [&'static str] {
     match phase {
         Some("addon") => &["dns", "proxy"],
@@ -132,7 +133,8 @@ pub(super) fn addons(phase: Option<&str>) -> &'static [&'static str] {
     }
 }
 
-/// Of kubeadm's phases those that bring an add-on say something of the cluster.
+/// Imports `skipPhases`. Skipping an add-on phase disables that add-on, and other phases have no
+/// equivalent.
 fn phases(item: Option<Item>, account: &mut Account) {
     for phase in account.entries(item) {
         let addons = addons(phase.text());
@@ -143,14 +145,14 @@ fn phases(item: Option<Item>, account: &mut Account) {
         if addons.is_empty() {
             account.leave(
                 &phase.origin,
-                "there are no phases: the agent does all of what the config says",
-                "remove it",
+                "this kubeadm phase cannot be skipped: the agent always applies the whole config",
+                "remove this entry",
             );
         }
     }
 }
 
-/// What both kinds have.
+/// Imports the fields that `InitConfiguration` and `JoinConfiguration` have in common.
 fn shared(section: &mut Section, role: Option<Role>, words: &Words, account: &mut Account) {
     let registration = section.take("nodeRegistration");
     account.section(registration, |account, section| {
@@ -162,15 +164,15 @@ fn shared(section: &mut Section, role: Option<Role>, words: &Words, account: &mu
         account.leave_unless(
             section.take("directory"),
             &[],
-            "patches are not applied",
-            "say what they say with extraArgs, extraVolumes and machine.kubelet.extraConfig",
+            "kubeadm patches are not applied",
+            "make the same changes with extraArgs, extraVolumes and machine.kubelet.extraConfig",
         );
     });
     let rehearsal = section.take("dryRun");
     account.leave_unless(
         rehearsal,
         &["false"],
-        "is a matter of the command",
+        "a dry run is a command line option, not a config setting",
         "use machinectl apply-config --dry-run",
     );
     let timeouts = section.take("timeouts");
@@ -183,14 +185,14 @@ fn shared(section: &mut Section, role: Option<Role>, words: &Words, account: &mu
             account.leave_unless(
                 section.take(name),
                 &[default],
-                "is how long kubeadm waits; the agent never gives up",
-                "use --wait and --timeout of machinectl",
+                "is a timeout of the kubeadm command; the agent retries indefinitely",
+                "use the --wait and --timeout options of machinectl",
             );
         }
     });
 }
 
-const PLACEHOLDER: &str = "is the placeholder that kubeadm config print writes";
+const PLACEHOLDER: &str = "is the placeholder value from kubeadm config print";
 
 fn registration(section: &mut Section, role: Option<Role>, words: &Words, account: &mut Account) {
     let hostname = at(&["machine", "hostname"]);
@@ -222,31 +224,31 @@ fn registration(section: &mut Section, role: Option<Role>, words: &Words, accoun
     account.leave_unless(
         section.take("criSocket"),
         CONTAINERD,
-        "containerd is the only runtime",
-        "remove it",
+        "containerd is the only supported container runtime",
+        "remove this setting",
     );
     account.leave_unless(
         section.take("ignorePreflightErrors"),
         &[],
-        "there are no checks to skip: what is missing is waited for and told by machinectl health",
-        "remove it",
+        "there are no preflight checks to ignore: the agent waits for missing prerequisites, and machinectl health reports them",
+        "remove this setting",
     );
     account.leave_unless(
         section.take("imagePullPolicy"),
         &["IfNotPresent"],
-        "images are pulled when they are not there",
-        "remove it",
+        "images are always pulled with the policy IfNotPresent",
+        "remove this setting",
     );
     account.leave_unless(
         section.take("imagePullSerial"),
         &["true"],
-        "images are pulled by the kubelet",
+        "kubelet pulls the images; there is no separate pre-pull step",
         "use serializeImagePulls in machine.kubelet.extraConfig",
     );
 }
 
-/// Where the machine's API server is. For the first machine also where the cluster's is, unless
-/// that is said elsewhere.
+/// Imports `localAPIEndpoint` as the node's address. On the first machine, it is also the default
+/// for the control plane endpoint.
 fn local_endpoint(item: Option<Item>, first: bool, account: &mut Account) {
     account.section(item, |account, section| {
         if let Some(address) = section.take("advertiseAddress")
@@ -257,7 +259,7 @@ fn local_endpoint(item: Option<Item>, first: bool, account: &mut Account) {
                 account.note(
                     &address.origin,
                     PLACEHOLDER,
-                    "replace it with the machine's address, and import again",
+                    "replace the placeholder with the machine's address, and import again",
                 );
             }
             if first && account.endpoint.is_none() {
@@ -270,16 +272,16 @@ fn local_endpoint(item: Option<Item>, first: bool, account: &mut Account) {
                 Some(said) if said == text => {}
                 Some(_) => account.leave(
                     &address.origin,
-                    "the API server is advertised at the node's address, which node-ip says",
-                    "make them the same",
+                    "differs from kubelet's node-ip; the API server is always advertised at the node's address",
+                    "use the same address for advertiseAddress and node-ip",
                 ),
             }
         }
         account.leave_unless(
             section.take("bindPort"),
             &["6443"],
-            "the API server always listens on 6443",
-            "let what is in front of it lead there; the endpoint may have another port",
+            "the API server always listens on port 6443",
+            "point your load balancer at port 6443; the control plane endpoint can use another port",
         );
     });
 }
@@ -292,26 +294,26 @@ fn discovery(section: &mut Section, account: &mut Account) {
             cluster::endpoint(text, item.origin, account);
         }
         for name in ["token", "caCertHashes"] {
-            account.leave_unless(section.take(name), &[], NO_TOKEN, "remove it");
+            account.leave_unless(section.take(name), &[], NO_TOKEN, "remove this setting");
         }
         let unsafely = section.take("unsafeSkipCAVerification");
         account.leave_unless(
             unsafely,
             &["false"],
-            "machines trust the CA in their secrets alone",
-            "remove it",
+            "machines always verify the API server against the CA in their secrets",
+            "remove this setting",
         );
     });
     let file = section.take("file");
     account.section(file, |account, section| {
-        account.leave_unless(section.take("kubeConfigPath"), &[], NO_TOKEN, "remove it");
+        account.leave_unless(section.take("kubeConfigPath"), &[], NO_TOKEN, "remove this setting");
     });
     let token = section.take("tlsBootstrapToken");
-    account.leave_unless(token, &[], NO_TOKEN, "remove it");
+    account.leave_unless(token, &[], NO_TOKEN, "remove this setting");
     account.leave_unless(
         section.take("timeout"),
         &["5m0s", "5m"],
-        "is how long kubeadm waits; the agent never gives up",
-        "remove it",
+        "is a timeout of the kubeadm command; the agent retries indefinitely",
+        "remove this setting",
     );
 }

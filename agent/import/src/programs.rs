@@ -1,4 +1,5 @@
-//! Files of the control plane's programs that are documents of the input.
+//! Imports control plane config files, such as an audit policy, that are included as documents in
+//! the input.
 
 use machine_config::Program;
 use machine_config::syntax::{Node, Writer};
@@ -7,12 +8,14 @@ use super::account::Account;
 use super::documents::Documents;
 use super::draft::at;
 
-/// How the API server encrypts: keys are the cluster's own.
+/// The kind of the API server's encryption config. It is not imported, because the keys come from
+/// the cluster secrets.
 pub(super) const ENCRYPTION: &str = "EncryptionConfiguration";
 
 const API_SERVER: &str = "apiserver.config.k8s.io/";
 
-/// Kind, how its `apiVersion` begins, whose it is, the field, and the argument that names its file.
+/// A component config file, as (kind, `apiVersion` prefix, component, config field, argument that
+/// names the file).
 type File = (
     &'static str,
     &'static str,
@@ -65,7 +68,7 @@ const FILES: [File; 6] = [
     ),
 ];
 
-/// Which of them a document is, if it is one.
+/// Returns the document's kind if it is a known component config file.
 pub(super) fn kind(node: &Node) -> Option<&'static str> {
     let text = |key| node.get(key).and_then(Node::text);
     let (version, kind) = (text("apiVersion")?, text("kind")?);
@@ -78,7 +81,7 @@ pub(super) fn kind(node: &Node) -> Option<&'static str> {
     file.map(|(known, ..)| *known)
 }
 
-/// Puts each into its field.
+/// Moves each component config file from the input into its config field.
 pub(super) fn files(found: &mut Documents, account: &mut Account) {
     for (kind, _, program, field, flag) in FILES {
         let Some(item) = found.take(kind) else {

@@ -1,4 +1,4 @@
-//! `KubeProxyConfiguration`.
+//! Imports a `KubeProxyConfiguration`.
 
 use machine_config::checks::unknown_to_proxy;
 use machine_config::syntax::{Body, Node, Path};
@@ -9,7 +9,7 @@ use super::input::Item;
 use super::kubelet::pass_on;
 use super::ranges;
 
-/// Fields that say what every kube-proxy is told anyway.
+/// Fields that machines already set to these values, and that need no import.
 const SAME: &[(&str, &str)] = &[
     ("bindAddress", "0.0.0.0"),
     ("bindAddress", "::"),
@@ -19,7 +19,7 @@ const SAME: &[(&str, &str)] = &[
     ),
 ];
 
-/// Where nothing and `0` or `false` are not the same to kube-proxy.
+/// Fields for which kube-proxy distinguishes `0` or `false` from an unset value.
 const SAYS_ZERO: &[&str] = &[
     "conntrack.maxPerCore",
     "conntrack.min",
@@ -46,11 +46,11 @@ pub(super) fn configuration(item: Option<Item>, account: &mut Account) {
                 continue;
             }
             "mode" if field.text() == Some("none") => {
-                let why = "is no mode of kube-proxy's, which does not start with it";
+                let why = "none is not a valid kube-proxy mode, and kube-proxy would not start";
                 account.leave(
                     &field.origin,
                     why,
-                    "cluster.proxy.enabled: false is without kube-proxy",
+                    "to run without kube-proxy, set cluster.proxy.enabled: false",
                 );
                 continue;
             }
@@ -61,7 +61,7 @@ pub(super) fn configuration(item: Option<Item>, account: &mut Account) {
     }
 }
 
-/// Carries over what a field holds, down to single values and lists.
+/// Imports a field recursively, one scalar or list at a time.
 fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
     if matches!(item.node.body, Body::Map(_)) {
         for (name, field) in account.fields(item) {
@@ -78,7 +78,7 @@ fn carry(shown: &str, item: Item, to: &Path, account: &mut Account) {
     pass_on(item, to, account);
 }
 
-/// What kube-proxy reads as not written: kubeadm prints fields in that form.
+/// Whether kube-proxy treats the value as unset. kubeadm prints unset fields with their zero value.
 fn is_unset(shown: &str, node: &Node) -> bool {
     let says_zero = SAYS_ZERO.contains(&shown) || shown.starts_with("featureGates.");
     match &node.body {

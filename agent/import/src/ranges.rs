@@ -1,4 +1,5 @@
-//! Ranges of addresses that `networking` leaves to other parts of the input.
+//! Imports the pod and service subnets, from `networking` or else from component arguments and the
+//! kube-proxy config.
 
 use std::net::IpAddr;
 
@@ -14,7 +15,7 @@ use super::input::{Item, Origin};
 pub(super) const PODS: [&str; 3] = ["cluster", "networking", "podSubnet"];
 pub(super) const SERVICES: [&str; 3] = ["cluster", "networking", "serviceSubnet"];
 
-/// Arguments that say a range.
+/// Arguments that specify a subnet, as (component, argument, config field).
 const ARGS: [(Program, &str, [&str; 3]); 3] = [
     (Program::ControllerManager, "cluster-cidr", PODS),
     (
@@ -25,7 +26,8 @@ const ARGS: [(Program, &str, [&str; 3]); 3] = [
     (Program::ApiServer, "service-cluster-ip-range", SERVICES),
 ];
 
-/// Takes the range out of an argument; gives whether nothing more is to be said of it.
+/// Imports an argument that specifies the pod or service subnet. Returns `true` if the config field
+/// now has that value, so that the argument can be dropped.
 pub(super) fn argument(program: Program, arg: &Written, account: &mut Account) -> bool {
     let found = ARGS
         .iter()
@@ -33,13 +35,15 @@ pub(super) fn argument(program: Program, arg: &Written, account: &mut Account) -
     found.is_some_and(|(.., path)| is_it(path, &arg.value, &arg.item.origin, account))
 }
 
-/// The same of what kube-proxy takes for the pods' range.
+/// Imports kube-proxy's `clusterCIDR` as the pod subnet. Returns `true` if the config's pod subnet
+/// now has that value.
 pub(super) fn pods(item: &Item, account: &mut Account) -> bool {
     let text = item.text().filter(|text| !text.is_empty());
     text.is_some_and(|text| is_it(&PODS, text, &item.origin, account))
 }
 
-/// A range as programs read it, which is without what is set beyond its prefix; none where nothing is.
+/// Clears the host bits of comma-separated CIDRs, as Kubernetes components do. Returns `None` if no
+/// host bits are set or a CIDR is invalid.
 pub(super) fn without_host(text: &str) -> Option<String> {
     let range = |text: &str| {
         let (address, _) = text.split_once('/')?;
@@ -55,14 +59,14 @@ pub(super) fn without_host(text: &str) -> Option<String> {
         .then_some(bare)
 }
 
-/// Carries over a range of `networking`.
+/// Imports a subnet from `networking`, with its host bits cleared.
 pub(super) fn carry(item: Option<Item>, to: Path, account: &mut Account) {
     let bare = item.as_ref().and_then(Item::text).and_then(without_host);
     let (Some(item), Some(bare)) = (&item, bare) else {
         return account.carry(item, to);
     };
-    let what = format!("is written {bare} here, as programs read it");
-    account.note(&item.origin, &what, "nothing is needed");
+    let what = format!("is imported as {bare}, because Kubernetes ignores the host bits");
+    account.note(&item.origin, &what, "no action is needed");
     account.draft.set(to, bare, item.origin.clone());
 }
 
@@ -73,7 +77,8 @@ fn is_it(path: &[&str], text: &str, origin: &Origin, account: &mut Account) -> b
     let mut ranges = text.split(',').map(|range| range.trim().parse::<IpNet>());
     match account.draft.text(path) {
         Some(said) => said == text,
-        // With a folder it is as in the cluster's other machines.
+        // The networking section was copied from an existing config, and must match the cluster's
+        // other machines.
         None if folder || ranges.any(|range| range.is_err()) => false,
         None => {
             account.draft.set(at(path), text, origin.clone());
@@ -82,7 +87,8 @@ fn is_it(path: &[&str], text: &str, origin: &Origin, account: &mut Account) -> b
     }
 }
 
-/// Pods have addresses of the families that services have. Without a word the built-in network's range is IPv4.
+/// Sets default pod subnets if services use IPv6 and no pod subnet is set. Pods need the same IP
+/// families as services, and the config's default is IPv4 only.
 pub(super) fn families(account: &mut Account) {
     let services = account.draft.text(&SERVICES).unwrap_or_default();
     if account.draft.text(&PODS).is_some() || !services.contains(':') {
@@ -94,7 +100,8 @@ pub(super) fn families(account: &mut Account) {
         .set(at(&PODS), ranges, Origin::Nowhere("networking.podSubnet"));
 }
 
-/// The pods' range that somebody says, and the built-in network's for each other family that services have.
+/// Returns the given pod subnets, plus the default subnet for each other IP family of the service
+/// subnets.
 pub(super) fn completed(said: &str, services: &str) -> String {
     let own = said.split(',').filter(|range| !range.is_empty());
     let own: Vec<_> = own.collect();
@@ -108,7 +115,8 @@ pub(super) fn completed(said: &str, services: &str) -> String {
         }
     });
     let ranges = ranges.collect::<Vec<_>>().join(",");
-    // What fits to no service is wrong, and told as it is said.
+    // A pod subnet without a matching service family is invalid. Return it unchanged, so that
+    // validation reports it as written.
     if left.is_empty() {
         ranges
     } else {

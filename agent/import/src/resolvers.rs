@@ -1,4 +1,5 @@
-//! Whom pods ask for names: a kubelet tells them what it was told, right or wrong.
+//! Imports kubelet's `clusterDNS`. kubelet passes these addresses to pods unchecked, so unusable
+//! addresses are skipped.
 
 use std::net::IpAddr;
 
@@ -11,7 +12,7 @@ use super::account::Account;
 use super::args::Written;
 use super::input::{Item, Origin};
 
-/// Carries over `clusterDNS`, but for what nobody answers at in this cluster.
+/// Imports `clusterDNS`, except for addresses at which this cluster cannot have a DNS server.
 pub(super) fn carry(item: Item, to: &Path, account: &mut Account) {
     if !matches!(item.node.body, machine_config::syntax::Body::List(_)) {
         if !item.is_empty() {
@@ -34,7 +35,8 @@ pub(super) fn carry(item: Item, to: &Path, account: &mut Account) {
     }
 }
 
-/// The same of `--cluster-dns`. Gives whether nothing is left of it.
+/// Removes unusable addresses from `--cluster-dns`. Returns `true` if the argument is no longer
+/// needed.
 pub(super) fn argument(arg: &mut Written, account: &mut Account) -> bool {
     let texts = arg.value.split(',').map(str::trim);
     let texts: Vec<_> = texts.filter(|text| !text.is_empty()).collect();
@@ -46,14 +48,15 @@ pub(super) fn argument(arg: &mut Written, account: &mut Account) -> bool {
     kept.is_empty() || is_own(&kept, account)
 }
 
-/// Whether somebody can be asked there: a service, or what is on the machine itself.
+/// Whether a DNS server can exist at the address, which must be a Service address or link-local.
+/// Reports other addresses as skipped.
 fn answers(text: &str, origin: &Origin, account: &mut Account) -> bool {
     let ranges = ranges(account);
     let ip = text.trim().parse::<IpAddr>().ok();
     let mut further = ranges.iter().skip(1).filter_map(tenth);
     if further.any(|other| Some(other) == ip) {
-        let why = format!("{text}: CoreDNS has an address of the first service range alone");
-        account.leave(origin, &why, "nothing is needed");
+        let why = format!("{text} is not imported: CoreDNS has an address only in the first service subnet");
+        account.leave(origin, &why, "no action is needed");
         return false;
     }
     let there =
@@ -61,10 +64,10 @@ fn answers(text: &str, origin: &Origin, account: &mut Account) -> bool {
     if !there {
         let said: Vec<_> = ranges.iter().map(ToString::to_string).collect();
         let why = format!(
-            "{text} is not in the service range {}: pods would resolve nothing",
+            "{text} is not in the service subnet {}, so pods could not resolve names",
             said.join(",")
         );
-        let instead = "nothing is needed for CoreDNS; for another, write clusterDNS into machine.kubelet.extraConfig";
+        let instead = "no action is needed to use CoreDNS; for another DNS server, set clusterDNS in machine.kubelet.extraConfig";
         account.leave(origin, &why, instead);
     }
     there
@@ -77,7 +80,8 @@ fn ranges(account: &Account) -> Vec<IpNet> {
     ranges.filter_map(Result::ok).collect()
 }
 
-/// Where DNS is by kubeadm's convention and ours.
+/// Returns the tenth address of a service subnet, which both kubeadm and machined use for cluster
+/// DNS.
 fn tenth(range: &IpNet) -> Option<IpAddr> {
     match range.network() {
         IpAddr::V4(base) => Some(u32::from(base).checked_add(10)?.to_be_bytes().into()),
@@ -85,7 +89,7 @@ fn tenth(range: &IpNet) -> Option<IpAddr> {
     }
 }
 
-/// Whether it is CoreDNS' address alone.
+/// Whether the list contains only the default CoreDNS address.
 fn is_own(addresses: &[String], account: &Account) -> bool {
     let own = ranges(account).first().and_then(tenth);
     let [only] = addresses else { return false };

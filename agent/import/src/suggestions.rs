@@ -1,4 +1,4 @@
-//! What is offered in place of what machines do not accept.
+//! Suggests a valid cluster name or pod subnet when the imported value is invalid.
 
 use std::net::IpAddr;
 
@@ -11,10 +11,11 @@ use super::draft::{Draft, at};
 use super::ranges::{PODS, SERVICES};
 use super::validation::is_placeholder;
 
-/// The longest name of a cluster.
+/// The maximum length of a cluster name.
 const LONGEST: usize = 63;
 
-/// The nearest name that a cluster can have; none where a text has no letter for it, or nobody filled it in.
+/// Converts `text` to the closest valid cluster name. Returns `None` if it has no letters or
+/// digits, or is a template placeholder.
 #[must_use]
 pub fn cluster_name(text: &str) -> Option<String> {
     if check_label(text).is_ok() {
@@ -31,8 +32,8 @@ pub fn cluster_name(text: &str) -> Option<String> {
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// Ranges for pods that are apart from services and from each address that the config names, one for each family that
-/// services have. Of two that are written the one that is right stays.
+/// Suggests one pod subnet per service IP family that overlaps neither the service subnets nor any
+/// address in the draft. If only one of two configured pod subnets conflicts, the other is kept.
 pub(super) fn pods(draft: &Draft) -> String {
     let services = ranges(draft.text(&SERVICES))
         .unwrap_or_else(|| ranges(Some(&default_service_subnet())).unwrap_or_default());
@@ -54,7 +55,7 @@ pub(super) fn pods(draft: &Draft) -> String {
     each.collect::<Vec<_>>().join(",")
 }
 
-/// The built-in network's range, or the next below it that is free.
+/// Returns the default pod subnet, or the next lower subnet that has no conflict.
 fn free(v4: bool, apart: impl Fn(&IpNet) -> bool) -> String {
     let range = |number: u8| {
         if v4 {
@@ -73,7 +74,7 @@ fn ranges(text: Option<&str>) -> Option<Vec<IpNet>> {
     each.collect::<Result<_, _>>().ok()
 }
 
-/// Addresses in a value, however deep.
+/// Collects all IP addresses in a JSON value, recursively.
 fn named(value: &Value, found: &mut Vec<IpAddr>) {
     match value {
         Value::String(text) => {

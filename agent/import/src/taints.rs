@@ -1,4 +1,4 @@
-//! Taints of a machine's `nodeRegistration`.
+//! Imports the taints of kubeadm's `nodeRegistration`.
 
 use machine_config::{KubernetesVersion, Role};
 use serde_json::{Map, Value};
@@ -10,7 +10,8 @@ use super::input::{Item, Origin};
 const MASTER: &str = "node-role.kubernetes.io/master";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
-/// Without any written, both kubeadm and the agent taint a control plane machine; what is written is all that it gets.
+/// Imports a taint list. kubeadm and the agent both taint control planes by default, but an
+/// explicit list in kubeadm replaces that default.
 pub(super) fn carry(item: Option<Item>, role: Option<Role>, account: &mut Account) {
     let Some(item) = item else { return };
     let whole = item.origin.clone();
@@ -35,8 +36,8 @@ pub(super) fn carry(item: Option<Item>, role: Option<Role>, account: &mut Accoun
             continue;
         };
         if let Some(here) = here.filter(|here| !here.contains(key)) {
-            let what = format!("is the role's own taint, which is {} here", here.join(","));
-            account.note(&origin, &what, "nothing is needed");
+            let what = format!("is the default control plane taint, which the machine gets as {}", here.join(","));
+            account.note(&origin, &what, "no action is needed");
         }
     }
 }
@@ -56,8 +57,8 @@ fn read(item: Item, account: &mut Account) -> Vec<(Map<String, Value>, Origin)> 
             account.leave_unless(
                 section.take("timeAdded"),
                 &[],
-                "is when a running cluster set it",
-                "remove it",
+                "is a timestamp that a running cluster sets, not configuration",
+                "remove this field",
             );
         });
         written.push((taint, origin));
@@ -65,8 +66,8 @@ fn read(item: Item, account: &mut Account) -> Vec<(Map<String, Value>, Origin)> 
     written
 }
 
-/// Which of the taints are those that the role has by itself, in the version that the input is for: where the machine gets
-/// another, the role's taint may have another name.
+/// Returns the default control plane taints if the list contains them. The keys are those of the
+/// input's Kubernetes version, which may differ from the machine's.
 fn roles(
     written: &[(Map<String, Value>, Origin)],
     account: &Account,
@@ -87,14 +88,15 @@ fn is_bare(taint: &Map<String, Value>, key: &str) -> bool {
     word("key") == key && word("effect") == "NoSchedule" && word("value").is_empty()
 }
 
-/// The minor version that the machine gets.
+/// Returns the Kubernetes minor version that the imported machine will run.
 fn target(account: &Account) -> Option<u16> {
     let version = account.draft.text(&["cluster", "kubernetesVersion"]);
     let version = version.and_then(|text| text.parse::<KubernetesVersion>().ok());
     version.map(|version| version.minor())
 }
 
-/// The taints that kubeadm and the agent give a control plane machine of 1.x by themselves.
+/// Returns the taints that kubeadm and the agent give a control plane by default in Kubernetes
+/// 1.`minor`.
 fn own(minor: u16) -> &'static [&'static str] {
     match minor {
         ..24 => &[MASTER],

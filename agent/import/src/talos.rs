@@ -1,6 +1,8 @@
-//! Talos Linux' machine configs (v1alpha1). `machine` and `cluster` are older releases' words, `documents` those that newer ones
-//! have instead; both end in the same rooms. `sources` puts a config and its patches together, `links` what is said of one
-//! interface.
+//! Imports Talos Linux machine configs (v1alpha1).
+//!
+//! `machine` and `cluster` read the single-document format of older Talos releases. `documents`
+//! reads the separate documents of newer releases. `sources` merges a config with its patches, and
+//! `links` combines all settings of each network interface.
 
 mod cluster;
 mod documents;
@@ -36,44 +38,46 @@ use super::validation::Asked;
 use super::{Imported, Refused, Source, Words, like, said};
 use documents::Parts;
 
-/// What a config needs, and where Talos says it.
+/// The fields that a config requires, and how to set them in a Talos config or on the command line.
 const ASKED: Asked = Asked {
     flags: &["--hostname", "--name", "--endpoint", "--kubernetes-version"],
     needed: &[
         (
             "machine.role",
-            "what the machine is for is not said",
-            "write machine.type: controlplane or worker",
+            "the machine's role is not set",
+            "set machine.type to controlplane or worker",
         ),
         (
             "machine.hostname",
-            "the machine's name is not said",
-            "--hostname, or machine.network.hostname or a HostnameConfig",
+            "the machine's hostname is not set",
+            "pass --hostname, set machine.network.hostname, or add a HostnameConfig",
         ),
         (
             "cluster.name",
-            "the cluster's name is not said",
-            "--name, or cluster.clusterName",
+            "the cluster name is not set",
+            "pass --name, or set cluster.clusterName",
         ),
         (
             "cluster.controlPlaneEndpoint",
-            "where the Kubernetes API is reached is not said",
-            "--endpoint, or cluster.controlPlane.endpoint",
+            "the control plane endpoint is not set",
+            "pass --endpoint, or set cluster.controlPlane.endpoint",
         ),
     ],
 };
 
-/// Turns the machine config of one Talos machine, and patches of it, into a `MachineConfig`.
+/// Converts the machine config of one Talos machine, with any patches, into a `MachineConfig`.
 ///
 /// # Errors
-/// Every problem of the input, and everything that neither it nor the words say.
+///
+/// Returns all problems in the input, and all required values that neither the input nor the
+/// options specify.
 pub fn talos(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     sources::named(imported(sources, words), sources)
 }
 
 fn imported(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     let mut account = Account::default();
-    account.unknown = "is not known here";
+    account.unknown = "is not a known Talos field";
     account.many = true;
     account.files.clone_from(&words.files);
     let (config, mut documents, gone) = sources::sorted(sources, &mut account);
@@ -96,7 +100,8 @@ fn imported(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     machine::machine(machine, words, &mut parts.links, &mut account);
     documents::without(gone, &mut parts, &mut account);
     documents.rest(&mut parts, &mut account);
-    // What a worker is not told is as in the folder's other machines.
+    // A worker's config lacks some cluster settings. Copy them from another machine's config in the
+    // output directory.
     if let Some((name, config)) = &words.like {
         like::cluster(name, config, &mut account);
     }
@@ -106,7 +111,8 @@ fn imported(sources: &[Source], words: &Words) -> Result<Imported, Refused> {
     account.settle(&ASKED)
 }
 
-/// What is said by flags goes before the file.
+/// Applies the command line options, which override the input. Defaults the Kubernetes version to
+/// the newest.
 fn flags(words: &Words, account: &mut Account) {
     let version = ["cluster", "kubernetesVersion"];
     let fields = [
@@ -134,7 +140,7 @@ fn flags(words: &Words, account: &mut Account) {
     }
 }
 
-/// A mapping as the text of a document.
+/// Renders a mapping as YAML text. Returns `None` for other values.
 fn text_of(item: &Item) -> Option<String> {
     matches!(item.node.body, Body::Map(_)).then(|| {
         let mut out = Writer::empty();
@@ -143,7 +149,7 @@ fn text_of(item: &Item) -> Option<String> {
     })
 }
 
-/// The text of a field, if it has one.
+/// Returns the text of a mapping's scalar field, if present.
 fn word<'n>(item: &'n Item, name: &str) -> Option<&'n str> {
     item.node.get(name).and_then(Node::text)
 }

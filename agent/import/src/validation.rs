@@ -1,4 +1,5 @@
-//! The draft against what machines accept: what may go is left, and what else is wrong is told in the words of the input.
+//! Validates the draft with the config parser. Invalid optional values are skipped, and all other
+//! problems are reported at their position in the input.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +12,16 @@ use super::input::Origin;
 use super::lists;
 use super::ranges::PODS;
 
-/// What is asked of whoever imports.
+/// The required fields of one input format, and the command line options that can override its
+/// values.
 pub(super) struct Asked {
-    /// What a config needs and the input may leave out: the field, what it is, and where it can be said.
+    /// Required config fields that the input may lack, as (config path, error message, hint).
     pub(super) needed: &'static [(&'static str, &'static str, &'static str)],
-    /// Words of the command line that go before what is written.
+    /// The command line options that override values in the input.
     pub(super) flags: &'static [&'static str],
 }
 
-/// The flags that say what kubeadm's documents may lack.
+/// The command line options that supply or override values of a kubeadm config.
 pub const KUBEADM_FLAGS: [&str; 6] = [
     "--hostname",
     "--name",
@@ -29,44 +31,45 @@ pub const KUBEADM_FLAGS: [&str; 6] = [
     "--pod-subnet",
 ];
 
-/// The same of kubeadm's documents.
+/// The required fields and override options of a kubeadm import.
 pub(super) const KUBEADM: Asked = Asked {
     flags: &KUBEADM_FLAGS,
     needed: &[
         (
             "machine.role",
-            "what the machine is for is not said",
-            "--role, or an InitConfiguration or JoinConfiguration",
+            "the machine's role is not set",
+            "pass --role, or add an InitConfiguration or JoinConfiguration",
         ),
         (
             "machine.hostname",
-            "the machine's name is not said",
-            "--hostname, or nodeRegistration.name",
+            "the machine's hostname is not set",
+            "pass --hostname, or set nodeRegistration.name",
         ),
         (
             "cluster.controlPlaneEndpoint",
-            "where the Kubernetes API is reached is not said",
-            "--endpoint, or ClusterConfiguration's controlPlaneEndpoint",
+            "the control plane endpoint is not set",
+            "pass --endpoint, or set controlPlaneEndpoint in the ClusterConfiguration",
         ),
         (
             "cluster.kubernetesVersion",
-            "the Kubernetes version is not said",
-            "--kubernetes-version, or ClusterConfiguration's kubernetesVersion",
+            "the Kubernetes version is not set",
+            "pass --kubernetes-version, or set kubernetesVersion in the ClusterConfiguration",
         ),
     ],
 };
 
-/// What became of an entry that machines do not accept as it is.
+/// How an invalid draft entry is fixed.
 enum Mended {
-    /// It goes.
+    /// The entry is removed.
     Gone,
-    /// It has another value.
+    /// The entry's value is replaced with this one.
     Changed(Value),
 }
 
 impl Draft {
-    /// The document, once machines accept it. What may go goes to `left`; what else is wrong goes to
-    /// `problems`.
+    /// Validates the draft repeatedly, and removes invalid optional values until it passes. Returns
+    /// the YAML text, or `None` if errors remain. Removed values are added to `skipped`, and errors
+    /// to `problems`.
     pub(super) fn settle(
         &mut self,
         asked: &Asked,
@@ -100,12 +103,13 @@ impl Draft {
                         }
                     }
                     None => {
-                        // All machines of a cluster that is there have its ranges.
+                        // The pod subnet cannot be changed if it comes from an option or from an
+                        // existing cluster.
                         let moves = !matches!(self.origin(&PODS), Some(Origin::Flag(_)))
                             && self.origin(&PODS[..2]).is_none();
                         let fault = with_flag(asked, moves, entry, fault(problem));
                         let mut told = entry.origin.finding(fault);
-                        // A part of a list's entry has the same name in the input.
+                        // The fields of a list entry have the same names in the input.
                         if entry.adds && entry.value.is_object() && !told.file.is_empty() {
                             told.problem.path += &below.unwrap_or_default();
                         }
@@ -132,7 +136,8 @@ impl Draft {
         }
     }
 
-    /// What becomes of an entry with a problem, and what is to be said of it; none where the import is refused for it.
+    /// Returns the fix for an invalid entry and the findings to report, or `None` if the problem
+    /// must fail the import.
     fn mend(
         &self,
         index: usize,
@@ -173,7 +178,7 @@ impl Draft {
     }
 }
 
-/// Fields that a word of the command line says as well.
+/// For each config field, the command line option that can fix an invalid value.
 const FLAGS: [(&[&str], &str); 7] = [
     (&["machine", "hostname"], "--hostname"),
     (&["machine", "kubelet", "nodeIP"], "--pod-subnet"),
@@ -184,16 +189,17 @@ const FLAGS: [(&[&str], &str); 7] = [
     (&PODS, "--pod-subnet"),
 ];
 
-/// How templates write what is filled in later, and names of versions that change by themselves.
+/// Substrings that mark an unfilled template placeholder.
 const PLACEHOLDERS: [&str; 6] = ["${", "$(", "{{", "<", "%", "__"];
+/// The prefixes of kubeadm version labels, such as `stable-1.21`, that do not name a fixed version.
 const MOVING: [&str; 4] = ["stable", "latest", "ci/", "k8s-"];
 
-/// A published file is seldom complete: whoever imports it is told the word that goes before what is written.
-/// `moves`: whether the pods' range is still to be said.
+/// Extends an error's hint with the option that overrides the invalid value, because published
+/// example files are rarely complete. `moves` is whether the pod subnet can still be changed.
 fn with_flag(asked: &Asked, moves: bool, entry: &Entry, fault: Fault) -> Fault {
     let mut flags = FLAGS.iter().filter(|(_, flag)| asked.flags.contains(flag));
     let flag = flags.find(|(path, _)| at(path) == entry.at);
-    // An address is right by itself, or it is not; ranges can make room for it.
+    // A different pod subnet helps only if the value conflicts with the pod subnet.
     let own = entry.at == at(&PODS);
     let room = moves && !own && fault.conflicts_with_pod_subnet;
     let flag = match flag {
@@ -208,34 +214,34 @@ fn with_flag(asked: &Asked, moves: bool, entry: &Entry, fault: Fault) -> Fault {
     let text = entry.value.as_str().unwrap_or_default();
     let moves = flag == "--kubernetes-version" && MOVING.iter().any(|word| text.starts_with(word));
     let message = if is_placeholder(text) {
-        "looks like a placeholder that nobody filled in".to_owned()
+        "looks like an unfilled template placeholder".to_owned()
     } else if moves {
-        "names whichever version is newest, and a machine needs one".to_owned()
+        "is a floating version label, but a machine needs a specific Kubernetes version".to_owned()
     } else {
         fault.message
     };
     let hint = if moves {
-        format!("say {flag} {}", KubernetesVersion::NEWEST)
+        format!("pass {flag} {}", KubernetesVersion::NEWEST)
     } else {
         or_say(fault.hint, flag)
     };
     Fault::new(message).hint(hint)
 }
 
-/// What is wrong with a value that a shell or a template was to fill in.
+/// Returns an error if the entry's value contains an unexpanded shell or template variable.
 fn unfilled(entry: &Entry) -> Option<Fault> {
     let text = entry.value.as_str()?;
     let marked = text.contains("${") || text.contains("{{");
     marked.then(|| {
-        Fault::new("looks like a placeholder that nobody filled in")
-            .hint("let the tool that the file is for fill it in, or envsubst")
+        Fault::new("looks like an unfilled template placeholder")
+            .hint("render the file first, with its template tool or envsubst")
     })
 }
 
 fn or_say(hint: Option<String>, flag: &str) -> String {
     match hint {
-        Some(hint) => format!("{hint}; or say {flag}"),
-        None => format!("say {flag}"),
+        Some(hint) => format!("{hint}; or pass {flag}"),
+        None => format!("pass {flag}"),
     }
 }
 
@@ -251,8 +257,8 @@ fn fault(problem: Problem) -> Fault {
     }
 }
 
-/// The entry that a path of the document is of, and the rest of the path; none where the problem is
-/// one of several entries together.
+/// Returns the index of the draft entry that a config path belongs to, and the rest of the path.
+/// The rest is `None` if the path covers several entries.
 pub(super) fn place_of(places: &[(String, usize)], path: &str) -> Option<(usize, Option<String>)> {
     let inside = |(place, index): &(String, usize)| {
         let rest = path.strip_prefix(place.as_str())?;
@@ -261,7 +267,7 @@ pub(super) fn place_of(places: &[(String, usize)], path: &str) -> Option<(usize,
     };
     let found = places.iter().filter_map(inside);
     let found = found.max_by_key(|(.., length)| *length);
-    // What is wrong with a whole mapping or list is told at its first entry.
+    // A problem with a whole mapping or list is reported at its first entry.
     let around = || {
         let parts = places.iter().find(|(place, _)| {
             place
@@ -276,7 +282,7 @@ pub(super) fn place_of(places: &[(String, usize)], path: &str) -> Option<(usize,
     }
 }
 
-/// What nobody said.
+/// Converts a problem that matches no draft entry, usually a missing required field, to a finding.
 fn unsaid(asked: &Asked, problem: Problem) -> Finding {
     let needed = asked.needed.iter().find(|(path, ..)| *path == problem.path);
     match needed {

@@ -1,4 +1,4 @@
-//! Host paths that a component's pod has on the old machine.
+//! Imports the host path volumes (`extraVolumes`) of control plane components.
 
 use std::path::Path;
 
@@ -9,12 +9,14 @@ use super::account::Account;
 use super::args::Written;
 use super::input::{Item, Origin};
 
-/// Kinds of volumes that have to be there before a pod starts, and where something is on machines of ours.
+/// The `pathType` values that require the host path to exist before the pod starts.
 const THERE: [&str; 5] = ["File", "Directory", "Socket", "CharDevice", "BlockDevice"];
+/// Certificate directories that exist on every machine.
 const OURS: [&str; 2] = ["/etc/ssl/certs", "/etc/kubernetes/pki"];
 
-/// What the system has, with all that is below it, and what else there is.
+/// System directories whose contents are assumed to exist on every machine.
 const SYSTEM: [&str; 6] = ["/dev", "/lib", "/proc", "/run", "/sys", "/var/run"];
+/// Other individual paths that exist on every machine.
 const FOUND: [&str; 7] = [
     "/etc",
     "/etc/hosts",
@@ -25,24 +27,24 @@ const FOUND: [&str; 7] = [
     "/var/log",
 ];
 
-/// Folders of the host in which a file can be made.
+/// Existing host directories in which a file can be created.
 const FOLDERS: [&str; 3] = ["/var/lib", "/var/log", "/var/tmp"];
 
-pub(super) const INSTEAD: &str = "machines have no files but their own: leave it out, or use pathType DirectoryOrCreate \
-                                  for what the program writes itself";
+pub(super) const INSTEAD: &str = "host files are not copied to the new machine: remove this entry, or use pathType DirectoryOrCreate if the component writes there";
 
-const TRUSTED: &str = "machine.trustedCAs has authorities of your own";
+const TRUSTED: &str = "add your own CA certificates to machine.trustedCAs";
 
-/// A component's volumes.
+/// The host path volumes of one component, split into imported and skipped volumes.
 #[derive(Default)]
 pub(super) struct Volumes {
     pub(super) kept: Vec<(Value, Origin)>,
-    /// Where those were mounted that cannot be carried over.
+    /// The mount paths of the volumes that cannot be imported.
     pub(super) lost: Vec<String>,
 }
 
 impl Volumes {
-    /// Leaves those out that were mounted for arguments alone that are left out: their names and files.
+    /// Removes volumes that were mounted only for skipped arguments. `skipped` has the names and
+    /// values of those arguments.
     pub(super) fn drop_unread(
         &mut self,
         left: &[(String, String)],
@@ -54,22 +56,23 @@ impl Volumes {
             let (host, mount) = (text("hostPath"), text("mountPath"));
             let inside = |value: &str| match mount {
                 "" => false,
-                // A folder that a machine has may be there for more.
+                // A directory that exists on every machine may be mounted for other purposes too.
                 _ if is_anywhere(host) => value == mount,
                 _ => Path::new(value).starts_with(mount),
             };
             let reader = left.iter().find(|(_, value)| inside(value));
             let reader = reader.filter(|_| !args.iter().any(|arg| inside(&arg.value)));
             if let Some((name, _)) = reader {
-                let why = format!("is mounted for --{name} alone, which is left out");
-                account.leave(origin, &why, "leave it out, too");
+                let why = format!("is mounted only for --{name}, which was not imported");
+                account.leave(origin, &why, "remove this volume too");
             }
             reader.is_none()
         });
     }
 }
 
-/// Reads them. `written`: what the program writes, by its arguments.
+/// Reads a component's `extraVolumes`. `written` has the paths that the component's arguments make
+/// it write to.
 pub(super) fn read(item: Option<Item>, written: &[String], account: &mut Account) -> Volumes {
     let mut volumes = Volumes::default();
     for item in account.entries(item) {
@@ -95,7 +98,7 @@ fn fields(item: Item, account: &mut Account) -> Map<String, Value> {
                 volume.insert(name.to_owned(), Value::from(text));
             }
         }
-        // Talos' spelling is the other.
+        // Talos spells this field `readonly`.
         let flag = section.take("readOnly").or(section.take("readonly"));
         if let Some(true) = flag.and_then(|item| account.flag(&item)) {
             volume.insert("readOnly".to_owned(), Value::Bool(true));
@@ -110,14 +113,15 @@ fn has_authorities(host: &str) -> bool {
         .any(|part| host.contains(part))
 }
 
-/// Whether a program finds something to read there on any machine.
+/// Whether the host path exists on every machine.
 fn is_anywhere(host: &str) -> bool {
     let host = Path::new(host);
     let system = SYSTEM.iter().any(|path| host.starts_with(path));
     system || FOUND.iter().any(|path| host == Path::new(path)) || is_there(host)
 }
 
-/// The error is the mount path of one that cannot be carried over.
+/// Converts a volume so that it works on the new machine. Returns its mount path as the error if it
+/// cannot be imported.
 fn carried(
     mut volume: Map<String, Value>,
     written: &[String],
@@ -134,9 +138,9 @@ fn carried(
         let instead = if has_authorities(&host) {
             TRUSTED
         } else {
-            "use a folder below /var"
+            "use a directory under /var"
         };
-        let why = "is below /usr, which is the image's: nothing can be made or mounted there";
+        let why = "is under /usr, which belongs to the read-only OS image and cannot be written to or mounted";
         account.leave(origin, why, instead);
         return Err(mount);
     }
@@ -159,15 +163,15 @@ fn carried(
         if mount.is_empty() || !brought.any(|path| Path::new(path).starts_with(&mount)) {
             let instead = match reads {
                 true if has_authorities(&host) => TRUSTED,
-                true => "machines have no files but their own: leave it out",
+                true => "host files are not copied to the new machine: remove this volume",
                 false => INSTEAD,
             };
-            account.leave(origin, "is a file or folder of the old machine", instead);
+            account.leave(origin, "mounts a file or directory that exists only on the original machine", instead);
         }
         return Err(mount);
     };
-    let what = format!("{host} is made where it is missing: pathType {kind}");
-    account.note(origin, &what, "the program writes there");
+    let what = format!("is imported with pathType {kind}, so {host} is created if it is missing");
+    account.note(origin, &what, "the component writes to this path");
     for (name, value) in [
         ("hostPath", host.as_str()),
         ("mountPath", &mounted),
@@ -178,7 +182,8 @@ fn carried(
     Ok(volume)
 }
 
-/// A file that is written: itself where its folder is there, else its folder.
+/// For a file that the component writes, returns the host path, mount path and `pathType`. Mounts
+/// the file if its directory exists on every machine, and the directory otherwise.
 fn file(host: &str, mount: &str) -> Option<(String, String, &'static str)> {
     let (folder, name) = host.rsplit_once('/')?;
     if FOLDERS.contains(&folder) {
@@ -189,7 +194,8 @@ fn file(host: &str, mount: &str) -> Option<(String, String, &'static str)> {
     whole.then(|| (folder.to_owned(), inside.to_owned(), "DirectoryOrCreate"))
 }
 
-/// Gives a volume a name that no other has. Talos' have none.
+/// Gives the volume a unique name if it has none, as in Talos, or if its name is one of the agent's
+/// own volumes.
 fn name(
     volume: &mut Map<String, Value>,
     others: &[(Value, Origin)],
@@ -221,13 +227,13 @@ fn name(
         .find(|name| !taken(name));
     let free = free.unwrap_or(base);
     if let Some(name) = written {
-        let what = format!("is called {free} here: the agent has a volume {name}");
-        account.note(origin, &what, "nothing is needed");
+        let what = format!("is renamed to {free}, because the agent already has a volume named {name}");
+        account.note(origin, &what, "no action is needed");
     }
     volume.insert("name".to_owned(), free.into());
 }
 
-/// A path as a label.
+/// Converts a path to a DNS label, for use as a volume name.
 fn label(path: &str) -> String {
     let plain = |c: char| {
         if c.is_ascii_alphanumeric() {

@@ -1,11 +1,12 @@
-//! What stands in for a value that was reported.
+//! Placeholder values that replace invalid values during validation.
 
 use serde_json::Value;
 
 use super::required;
 use crate::schema::{resolve, words};
 
-/// The least value that fits a schema, standing in for one that was reported.
+/// Returns the minimal value that matches `schema`, to replace a value that was reported as
+/// invalid.
 pub(super) fn placeholder(schema: &Value) -> Value {
     let schema = resolve(schema);
     match schema.get("type").and_then(Value::as_str) {

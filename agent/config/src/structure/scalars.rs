@@ -1,4 +1,4 @@
-//! Single values: words of a list, switches and numbers.
+//! Checks scalar values against the schema: enum values, booleans and integers.
 
 use serde_json::Value;
 
@@ -34,7 +34,7 @@ impl Walk<'_, '_> {
         let known = || words.iter().map(|(word, _)| *word);
         let near = foreign_names::word(&text, known()).or_else(|| nearest(&text, known()));
         let fault = Fault {
-            message: format!("{} is not one of {all}", quote(&text)),
+            message: format!("invalid value {}; expected one of {all}", quote(&text)),
             hint: near.map(|near| format!("did you mean {near}?")),
             conflicts_with_pod_subnet: false,
         };
@@ -78,11 +78,11 @@ impl Walk<'_, '_> {
             _ => None,
         };
         if number.is_none() {
-            let wanted = format!("a whole number from {least} to {most}");
+            let wanted = format!("an integer between {least} and {most}");
             let written = node.text().filter(|_| node.describe() == "a number");
             match written {
                 Some(text) => {
-                    let fault = Fault::new(format!("is {text}, and must be {wanted}"));
+                    let fault = Fault::new(format!("must be {wanted}, but is {text}"));
                     self.report.broken(node.place, path, fault);
                 }
                 None => self.wrong(node, path, &wanted, "write decimal digits, without quotes"),

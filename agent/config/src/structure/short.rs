@@ -1,4 +1,5 @@
-//! Shorter ways to write a mapping: each is turned into the entries that it stands for.
+//! Expands shorthand forms, such as `true` or `key=value:effect`, into the mappings that they
+//! abbreviate.
 
 use serde_json::Value;
 
@@ -6,7 +7,8 @@ use crate::scalar;
 use crate::schema::{SWITCH, TEXT_IS, is_text, resolve};
 use crate::yaml::{Body, Key, Node};
 
-/// The entries that something else than a mapping stands for, where that is one of the known ways.
+/// Expands a scalar or list into mapping entries. Returns `None` if the schema allows no such
+/// shorthand.
 pub(super) fn entries(node: &Node, schema: &Value) -> Option<Vec<(Key, Node)>> {
     match &node.body {
         Body::Scalar { text, plain } if !node.is_nothing() => {
@@ -16,7 +18,7 @@ pub(super) fn entries(node: &Node, schema: &Value) -> Option<Vec<(Key, Node)>> {
             }
             parts(schema.get(TEXT_IS)?.as_str()?, node, text)
         }
-        // As a file of kernel parameters and kubectl's labels have them.
+        // A list of `name=value` strings, the syntax of sysctl files and kubectl labels.
         Body::List(items) if schema.get("additionalProperties").is_some_and(is_text) => {
             let pair = |item: &Node| {
                 let (name, value) = item.text()?.split_once('=')?;
@@ -28,8 +30,8 @@ pub(super) fn entries(node: &Node, schema: &Value) -> Option<Vec<(Key, Node)>> {
     }
 }
 
-/// A text's parts by a form such as `key=value:effect`, of which the middle may be missing; a form without signs is the
-/// whole text's field.
+/// Splits `text` into fields according to a pattern such as `key=value:effect`, in which `=value`
+/// is optional. A pattern without separators names one field that takes the whole text.
 fn parts(form: &str, node: &Node, text: &str) -> Option<Vec<(Key, Node)>> {
     let Some((front, last)) = form.split_once(':') else {
         return Some(vec![entry(node, form, text, false)]);
@@ -58,7 +60,8 @@ fn entry(at: &Node, name: &str, text: &str, plain: bool) -> (Key, Node) {
     (key, Node { place, bytes, body })
 }
 
-/// What a mapping's fields are, where they are few enough to be said.
+/// Returns a hint on how to write the mapping. The hint lists the fields if there are at most
+/// eight.
 pub(super) fn hint(schema: &Value) -> String {
     const FEW: usize = 8;
     let known = resolve(schema).get("properties").and_then(Value::as_object);
@@ -66,9 +69,9 @@ pub(super) fn hint(schema: &Value) -> String {
         Some(known) if known.len() <= FEW => {
             let names: Vec<_> = known.keys().map(String::as_str).collect();
             let names = names.join(", ");
-            format!("write its fields on lines below, indented: {names}")
+            format!("write the fields indented on the following lines: {names}")
         }
-        Some(_) => "write its fields on lines below, indented".to_owned(),
-        None => "write each name and its value on a line below, indented".to_owned(),
+        Some(_) => "write the fields indented on the following lines".to_owned(),
+        None => "write one indented name: value pair per line".to_owned(),
     }
 }

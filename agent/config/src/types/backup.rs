@@ -1,33 +1,35 @@
+//! Settings for automatic etcd backups and their S3 storage.
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Copies of etcd's data that machines take by themselves.
+/// Settings for the etcd backups that machines take automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdBackup {
-    /// How often.
+    /// The time between two backups.
     pub interval: Duration,
-    /// How many each machine keeps.
+    /// The number of backups that each machine keeps locally.
     pub keep: usize,
-    /// Where they are sent, too.
+    /// The S3 bucket that backups are also uploaded to, if any.
     pub store: Option<BackupStore>,
 }
 
-/// A bucket of storage that speaks S3.
+/// An S3-compatible bucket that stores etcd backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStore {
-    /// Its URL without the bucket, and without a slash at its end.
+    /// The URL of the S3 service, without the bucket and without a trailing slash.
     pub endpoint: String,
-    /// The region.
+    /// The S3 region of the bucket.
     pub region: String,
-    /// The bucket.
+    /// The name of the S3 bucket.
     pub bucket: String,
-    /// What the names in it begin with: empty, or with a slash at its end.
+    /// The prefix of all object keys. Either empty or ends with a slash.
     pub prefix: String,
-    /// Whether the bucket is a part of the path, and not of the host's name.
+    /// Whether the bucket name goes into the URL path instead of the hostname.
     pub path_style: bool,
-    /// How many are kept there.
+    /// The number of backups to keep in the bucket.
     pub keep: usize,
-    /// Whom they are encrypted for.
+    /// The age public keys that uploaded backups are encrypted to.
     pub recipients: Vec<String>,
 }

@@ -1,3 +1,5 @@
+//! Settings for control plane components, and the choice of pod network.
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -6,32 +8,32 @@ use serde::{Deserialize, Serialize};
 
 use super::San;
 
-/// Where a component's pod has the files of its config.
+/// The directory in a control plane pod that contains the component's `files` from the config.
 pub const PROGRAM_FILES: &str = "/etc/kubernetes/files";
 
-/// What one control plane component gets beyond its defaults.
+/// The extra arguments, volumes, files and certificate SANs of one control plane component.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Component {
-    /// Command line arguments; all defaults of the same name give way.
+    /// Extra command line arguments. Each replaces all default arguments with the same name.
     pub extra_args: Vec<Arg>,
-    /// Host paths mounted into its pod.
+    /// Host paths to mount into the component's pod.
     pub extra_volumes: Vec<HostVolume>,
-    /// Files that it finds in [`PROGRAM_FILES`], by name.
+    /// The contents of the files in [`COMPONENT_FILES_DIR`], by file name.
     pub files: BTreeMap<String, String>,
-    /// Further names of the API server's certificate; empty for others.
+    /// Extra SANs for the API server's certificate. Empty for other components.
     pub cert_sans: Vec<San>,
-    /// Further names of etcd's server certificate; empty for others.
+    /// Extra SANs for etcd's server certificate. Empty for other components.
     pub server_cert_sans: Vec<San>,
-    /// Further names of etcd's peer certificate; empty for others.
+    /// Extra SANs for etcd's peer certificate. Empty for other components.
     pub peer_cert_sans: Vec<San>,
 }
 
 /// One command line argument, `--name=value`. A name may occur several times.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Arg {
-    /// The flag without its dashes.
+    /// The flag name without the leading dashes.
     pub name: String,
-    /// The value, perhaps empty.
+    /// The flag's value, which may be empty.
     pub value: String,
 }
 
@@ -50,22 +52,22 @@ pub struct HostVolume {
     pub host_path: String,
     /// The absolute path in the pod.
     pub mount_path: String,
-    /// Whether the pod may only read it.
+    /// Whether the volume is mounted read-only.
     pub read_only: bool,
-    /// What must be at the host path; none means it is not checked.
+    /// The file type that the host path must have. `None` disables the check.
     pub path_type: Option<PathType>,
 }
 
-/// What must be at a host path before the pod starts.
+/// The file type that a host path must have before the pod starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum PathType {
     /// A directory, which is created if it is missing.
     DirectoryOrCreate,
-    /// A directory.
+    /// An existing directory.
     Directory,
     /// A file, which is created empty if it is missing.
     FileOrCreate,
-    /// A file.
+    /// An existing file.
     File,
     /// A Unix socket.
     Socket,
@@ -76,7 +78,7 @@ pub enum PathType {
 }
 
 impl PathType {
-    /// Kubernetes' word.
+    /// Returns the value for the `type` field of a Kubernetes `hostPath` volume.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -91,20 +93,22 @@ impl PathType {
     }
 }
 
-/// How pods reach each other.
+/// The pod network (CNI) of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkAddon {
-    /// The built-in bridge, with routes between machines.
+    /// The built-in bridge network, with routes between the nodes.
     Bridge,
-    /// Nothing; someone else installs a network.
+    /// No pod network is installed. The user installs a CNI plugin separately.
     None,
-    /// These manifests (YAML, one or more documents each), applied with the cluster's own objects.
+    /// A pod network that is installed from these manifests, together with the built-in cluster
+    /// objects. Each manifest has one or more YAML documents.
     Manifests(Vec<String>),
 }
 
-/// What the rest of the system asks of a pod network.
+/// Properties of the pod network that the rest of the system depends on.
 impl NetworkAddon {
-    /// Whether each node's agent sets it up with plugins of the image: it needs no pods of its own, and a node without this agent lacks it.
+    /// Whether each node's agent sets up the pod network with CNI plugins from the OS image. Such a
+    /// network needs no pods, but is missing on nodes that do not run the agent.
     #[must_use]
     pub const fn is_built_in(&self) -> bool {
         match self {
@@ -113,7 +117,8 @@ impl NetworkAddon {
         }
     }
 
-    /// Whether the agent keeps routes to other nodes' pods, for which nodes have to share a link.
+    /// Whether the agent maintains routes to the pods of other nodes. This requires all nodes to be
+    /// on the same layer 2 network.
     #[must_use]
     pub const fn routes_between_nodes(&self) -> bool {
         match self {
@@ -122,7 +127,8 @@ impl NetworkAddon {
         }
     }
 
-    /// Whether the agent gives what pods send out of the cluster their node's address.
+    /// Whether the agent masquerades (SNATs) pod traffic that leaves the cluster to the node's
+    /// address.
     #[must_use]
     pub const fn masquerades(&self) -> bool {
         match self {
@@ -131,7 +137,7 @@ impl NetworkAddon {
         }
     }
 
-    /// Whether the controller manager has to give each node its part of the pod subnets.
+    /// Whether the controller manager must allocate a pod CIDR to each node.
     #[must_use]
     pub const fn needs_node_subnets(&self) -> bool {
         match self {
@@ -140,7 +146,8 @@ impl NetworkAddon {
         }
     }
 
-    /// Whether its pods on different nodes speak with each other by ports of the nodes, as for tunnels.
+    /// Whether the pod network may use host ports for traffic between nodes, for example for
+    /// tunnels.
     #[must_use]
     pub const fn has_ports_between_nodes(&self) -> bool {
         match self {
@@ -149,7 +156,7 @@ impl NetworkAddon {
         }
     }
 
-    /// The manifests that bring it.
+    /// Returns the manifests that install the pod network. Empty unless the variant is `Manifests`.
     #[must_use]
     pub fn manifests(&self) -> &[String] {
         match self {

@@ -1,3 +1,5 @@
+//! Disk selectors, disk sizes and data volumes.
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -6,37 +8,38 @@ use serde::{Deserialize, Serialize};
 use crate::pattern::matches;
 use crate::problem::Fault;
 
-/// Which disk is meant: all that is said has to fit.
+/// Selects a disk by its properties. A disk must match every field that is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DiskSelector {
-    /// The serial number.
+    /// The disk's serial number.
     pub serial: Option<String>,
-    /// The world wide name.
+    /// The disk's World Wide Name (WWN).
     pub wwn: Option<String>,
-    /// The model, perhaps with `*` and `?`.
+    /// The disk's model name. May contain the wildcards `*` and `?`.
     pub model: Option<String>,
-    /// How large it is.
+    /// The disk's size, or a lower or upper limit for the size.
     pub size: Option<DiskSize>,
-    /// The device, or a link to it.
+    /// The path of the block device, or of a symlink to it.
     pub path: Option<String>,
 }
 
 impl DiskSelector {
-    /// Whether it can only mean one disk in the world.
+    /// Whether the selector has a globally unique identifier: a serial number or a WWN.
     #[must_use]
     pub fn names_one(&self) -> bool {
         self.serial.is_some() || self.wwn.is_some()
     }
 
-    /// Whether a disk's model is the one that is meant.
+    /// Whether `model` matches the selector's model pattern. Also true if the selector has no
+    /// model.
     #[must_use]
     pub fn model_fits(&self, model: &str) -> bool {
-        // Some are filled up with spaces.
+        // Some disks pad the model name with spaces.
         let fits = |wish: &String| matches(wish.trim().as_bytes(), model.trim().as_bytes());
         self.model.as_ref().is_none_or(fits)
     }
 
-    /// Whether nothing is said.
+    /// Whether no field of the selector is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -64,37 +67,40 @@ impl fmt::Display for DiskSelector {
     }
 }
 
-/// A further disk, with one file system.
+/// An additional disk that holds one file system for data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataVolume {
-    /// Its name, and its partition's.
+    /// The name of the volume, which is also its GPT partition name.
     pub name: String,
-    /// The disk.
+    /// Selects the disk that holds the volume.
     pub disk: DiskSelector,
-    /// Where it is mounted.
+    /// The path at which the volume is mounted.
     pub mount_path: String,
-    /// Bytes that are taken; none means all.
+    /// The size of the volume's partition in bytes. `None` uses the whole disk.
     pub bytes: Option<u64>,
-    /// Whether other data may go.
+    /// Whether existing data on the disk may be erased to create the volume.
     pub erase: bool,
 }
 
-/// Whether a machine's own disk has a partition of this name (image/disk.sh and image/tree/usr/lib/repart.d).
+/// Whether `name` is one of the partition names on the system disk, as defined in `image/disk.sh`
+/// and `image/tree/usr/lib/repart.d`.
 #[must_use]
 pub fn is_system_partition(name: &str) -> bool {
     matches!(name, "esp" | "etcd" | "state" | "usr" | "_empty") || name.starts_with("usr-")
 }
 
-/// A size, or a bound of it.
+/// A disk size such as `480GB`, or a size limit such as `>= 1TB`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DiskSize {
     text: String,
+    /// The smallest matching disk size in bytes.
     least: u64,
+    /// The largest matching disk size in bytes.
     most: u64,
 }
 
-/// What is printed on a disk is rounded.
+/// An exact size matches within 1/100 of its value, because the size on a disk's label is rounded.
 const ROUNDED: u64 = 100;
 
 const UNITS: [(&str, u64); 8] = [
@@ -104,20 +110,20 @@ const UNITS: [(&str, u64); 8] = [
     ("mib", 1 << 20),
     ("gib", 1 << 30),
     ("tib", 1 << 40),
-    // Kubernetes' words.
+    // The suffixes that Kubernetes uses.
     ("gi", 1 << 30),
     ("ti", 1 << 40),
 ];
 
 impl DiskSize {
-    /// The bytes that are said, where it is no bound.
+    /// Returns the size in bytes, or `None` if this is a limit such as `>= 1TB`.
     #[must_use]
     pub fn exactly(&self) -> Option<u64> {
         let bounded = self.text.starts_with(['<', '>']);
         (!bounded).then(|| self.least.midpoint(self.most))
     }
 
-    /// Whether a disk of so many bytes is one.
+    /// Whether a disk of `bytes` bytes matches this size or limit.
     #[must_use]
     pub fn fits(&self, bytes: u64) -> bool {
         (self.least..=self.most).contains(&bytes)
@@ -143,7 +149,7 @@ impl FromStr for DiskSize {
 
     fn from_str(text: &str) -> Result<Self, Fault> {
         let fault = || {
-            Fault::new("is not the size of a disk").hint("for example 480GB, 8GiB or \">= 1TB\"")
+            Fault::new("is not a valid disk size").hint("write a size such as 480GB, 8GiB or \">= 1TB\"")
         };
         let rest = text.trim_start_matches(['<', '>', '=']);
         let bound = &text[..text.len() - rest.len()];

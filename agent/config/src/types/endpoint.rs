@@ -1,3 +1,5 @@
+//! Parses the `host:port` endpoint of the Kubernetes API.
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -5,7 +7,7 @@ use std::str::FromStr;
 use super::check_subdomain;
 use crate::problem::Fault;
 
-/// Where the Kubernetes API is reached: a name or address, and a port.
+/// The endpoint of the Kubernetes API: a DNS name or IP address, and a port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     host: String,
@@ -13,28 +15,27 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The port of the Kubernetes API when a document names none.
+    /// The Kubernetes API port that is used if the config specifies none.
     pub const DEFAULT_PORT: u16 = 6443;
 
-    /// The name or address, without brackets.
+    /// Returns the DNS name or IP address. An IPv6 address has no brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The port.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The host as an address, unless it is a name.
+    /// Returns the host as an IP address, or `None` if the host is a DNS name.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
 
-    /// `https://host:port`, as a kubeconfig has it.
+    /// Returns `https://host:port`, the form used in a kubeconfig.
     #[must_use]
     pub fn url(&self) -> String {
         format!("https://{self}")
@@ -48,21 +49,21 @@ impl FromStr for Endpoint {
         const SHAPE: &str = "write host:port, for example 10.0.2.15:6443 or [fd00::1]:6443";
         if text.contains("://") || text.contains('/') {
             let hint = spelled(text).unwrap_or_else(|| SHAPE.to_owned());
-            return Err(Fault::new("is a URL, not host:port").hint(hint));
+            return Err(Fault::new("must be host:port, not a URL").hint(hint));
         }
         let (host, port) = if let Some(rest) = text.strip_prefix('[') {
             let (host, after) = rest
                 .split_once(']')
-                .ok_or_else(|| Fault::new("lacks its closing bracket").hint(SHAPE))?;
+                .ok_or_else(|| Fault::new("has no closing bracket after the IPv6 address").hint(SHAPE))?;
             host.parse::<Ipv6Addr>()
-                .map_err(|_| Fault::new("has no IPv6 address in its brackets").hint(SHAPE))?;
+                .map_err(|_| Fault::new("must have a valid IPv6 address between the brackets").hint(SHAPE))?;
             match after.strip_prefix(':') {
                 Some(port) => (host, Some(port)),
                 None if after.is_empty() => (host, None),
-                None => return Err(Fault::new("is not host:port").hint(SHAPE)),
+                None => return Err(Fault::new("must have the form host:port").hint(SHAPE)),
             }
         } else if text.parse::<Ipv6Addr>().is_ok() {
-            // Whether its last part was meant to be the port has to be asked.
+            // Ambiguous: the last group could be part of the address or the port.
             if text.ends_with(":6443") {
                 return Err(Fault::new("is an IPv6 address without brackets").hint(SHAPE));
             }
@@ -79,14 +80,14 @@ impl FromStr for Endpoint {
                 .parse()
                 .ok()
                 .filter(|number| *number > 0 && port.bytes().all(|byte| byte.is_ascii_digit()))
-                .ok_or_else(|| Fault::new("has no valid port").hint("1 to 65535"))?,
+                .ok_or_else(|| Fault::new("has an invalid port").hint("use a port between 1 and 65535"))?,
         };
         let host = match host.parse::<IpAddr>() {
             Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => {
-                return Err(Fault::new("is an IPv4 address written as IPv6").hint(SHAPE));
+                return Err(Fault::new("must not be an IPv4-mapped IPv6 address").hint(SHAPE));
             }
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
-                return Err(Fault::new("is an address nobody can connect to").hint(SHAPE));
+                return Err(Fault::new("must not be an unspecified, multicast or broadcast address").hint(SHAPE));
             }
             Ok(ip) => ip.to_string(),
             Err(_) if looks_like_ipv4(host) => {
@@ -94,7 +95,7 @@ impl FromStr for Endpoint {
             }
             Err(_) => {
                 check_subdomain(host).map_err(|fault| {
-                    Fault::new(format!("its host {}", fault.message)).hint(SHAPE)
+                    Fault::new(format!("has a hostname that {}", fault.message)).hint(SHAPE)
                 })?;
                 host.to_owned()
             }
@@ -103,7 +104,8 @@ impl FromStr for Endpoint {
     }
 }
 
-/// How what a URL leads to is written here.
+/// Returns a hint that shows how to write `url` as `host:port`, or `None` if the URL cannot be
+/// converted.
 fn spelled(url: &str) -> Option<String> {
     let rest = url
         .strip_prefix("https://")
@@ -115,13 +117,14 @@ fn spelled(url: &str) -> Option<String> {
     let endpoint = rest.parse::<Endpoint>().ok()?;
     let said = rest.ends_with(&format!(":{}", endpoint.port));
     Some(if said {
-        format!("write {endpoint}")
+        format!("write {endpoint} instead")
     } else {
-        format!("write {endpoint}, or port 443 where the URL leads there")
+        format!("write {endpoint}, or use port 443 if the URL refers to the default HTTPS port")
     })
 }
 
-/// Four numbers are a mistyped address rather than a name: no top-level domain is a number.
+/// Whether `host` is dotted and ends in a number. No top-level domain is numeric, so this indicates
+/// a mistyped IPv4 address.
 pub(super) fn looks_like_ipv4(host: &str) -> bool {
     host.rsplit('.')
         .next()

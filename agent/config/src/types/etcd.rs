@@ -1,13 +1,15 @@
+//! How etcd is run on a machine.
+
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// As what a control plane's member of etcd runs.
+/// How a control plane runs its etcd member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum EtcdRunAs {
-    /// A static pod, which kubelet starts.
+    /// A static pod that kubelet starts.
     #[default]
     Pod,
     /// The systemd unit `etcd.service`, with the etcd binary of the OS image.
@@ -15,7 +17,7 @@ pub enum EtcdRunAs {
 }
 
 impl EtcdRunAs {
-    /// The word a document uses.
+    /// Returns the value as it is written in a config.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -1,3 +1,5 @@
+//! Host firewall settings.
+
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -5,12 +7,13 @@ use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Who may reach what on the machine, beyond what its role needs.
+/// The host firewall settings. The ports that the machine's role needs are allowed in addition to
+/// these rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Firewall {
-    /// Whether the machine refuses what is not admitted.
+    /// Whether the machine blocks incoming traffic that no rule allows.
     pub enabled: bool,
-    /// What is admitted too.
+    /// Additional rules that allow incoming traffic.
     pub ingress: Vec<Ingress>,
 }
 
@@ -23,29 +26,28 @@ impl Default for Firewall {
     }
 }
 
-/// Ports that are admitted.
+/// A firewall rule that allows incoming traffic to a set of ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ingress {
-    /// What it is for: a label.
+    /// A name that describes the rule's purpose, as an RFC 1123 label.
     pub name: String,
-    /// Over which protocol.
     pub protocol: Transport,
-    /// Which ports of the machine; never empty, and apart from each other.
+    /// The allowed destination port ranges. Never empty, and the ranges do not overlap.
     pub ports: Vec<RangeInclusive<u16>>,
-    /// Where from; none means from everywhere.
+    /// The allowed source subnets. An empty list allows any source.
     pub subnets: Vec<IpNet>,
 }
 
-/// A protocol that has ports.
+/// The transport protocol of a firewall rule.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Transport {
-    /// TCP.
+    /// The rule applies to TCP ports.
     #[default]
     Tcp,
-    /// UDP.
+    /// The rule applies to UDP ports.
     Udp,
 }
 

@@ -1,18 +1,19 @@
-//! What a machine does with its own hardware.
+//! Hardware settings: kernel arguments, udev rules, the watchdog, swap and iSCSI.
 
 use std::time::Duration;
 
-/// The valid form.
+/// The validated hardware settings of a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
-    /// What is added to the kernel's own arguments.
+    /// Arguments that are appended to the kernel command line.
     pub kernel_arguments: Vec<String>,
-    /// Rules for devices, a line each, as udev reads them.
+    /// Extra udev rules, one rule per entry.
     pub udev_rules: Vec<String>,
-    /// After how long without an answer the machine is restarted; none where nobody watches.
+    /// The watchdog timeout after which an unresponsive machine is rebooted. `None` disables the
+    /// watchdog.
     pub watchdog: Option<Duration>,
-    /// How many bytes of swap pods have; none where there is none.
+    /// The swap space for pods in bytes. `None` disables swap.
     pub swap: Option<u64>,
-    /// Who the machine is to storage by iSCSI; none where it uses none.
+    /// The machine's iSCSI initiator name. `None` if the machine does not use iSCSI.
     pub iscsi_initiator: Option<String>,
 }

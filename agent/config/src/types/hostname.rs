@@ -1,15 +1,18 @@
+//! Validates hostnames and other RFC 1123 names.
+
 use std::fmt;
 use std::str::FromStr;
 
 use crate::problem::Fault;
 
-/// The machine's name, which is also its node name: a lower-case RFC 1123 name of at most 63
-/// characters, since Linux ends a host name at 64 and a Kubernetes label value at 63.
+/// The machine's hostname, which is also its Kubernetes node name.
+///
+/// It is a lower-case RFC 1123 name of at most 63 characters, because Linux limits a hostname to 64
+/// characters and Kubernetes limits a label value to 63.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hostname(String);
 
 impl Hostname {
-    /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -21,15 +24,15 @@ impl FromStr for Hostname {
 
     fn from_str(text: &str) -> Result<Self, Fault> {
         if text.len() > 63 {
-            return Err(Fault::new(format!("is {} characters long", text.len()))
-                .hint("a host name has at most 63 characters"));
+            return Err(Fault::new(format!("is too long: {} characters", text.len()))
+                .hint("a hostname can have at most 63 characters"));
         }
         check_subdomain(text)?;
         if text.parse::<std::net::IpAddr>().is_ok() {
-            return Err(Fault::new("is an address, not a name").hint("for example cp1"));
+            return Err(Fault::new("must be a hostname, not an IP address").hint("use a hostname such as cp1"));
         }
         if text == "localhost" {
-            return Err(Fault::new("localhost names every machine").hint("for example cp1"));
+            return Err(Fault::new("must not be localhost").hint("use a unique hostname such as cp1"));
         }
         Ok(Self(text.to_owned()))
     }
@@ -47,42 +50,43 @@ impl AsRef<str> for Hostname {
     }
 }
 
-/// Refuses what is not an RFC 1123 label: 1 to 63 of `a-z0-9-`, no `-` at either end.
+/// Checks that `text` is an RFC 1123 label: 1 to 63 characters from `a-z0-9-`, with no `-` at
+/// either end.
 pub fn check_label(text: &str) -> Result<(), Fault> {
-    const HINT: &str = "use 1 to 63 of a-z, 0-9 and -, starting and ending with a letter or digit";
+    const HINT: &str = "use 1 to 63 characters from a-z, 0-9 and -, starting and ending with a letter or digit";
     if text.is_empty() {
-        return Err(Fault::new("is empty").hint(HINT));
+        return Err(Fault::new("must not be empty").hint(HINT));
     }
     let strange = text
         .chars()
         .find(|c| !c.is_ascii_alphanumeric() && *c != '-');
     if text.len() > 63 || strange.is_some() {
         let which = match strange {
-            Some(' ') => ": a blank cannot be in it".to_owned(),
+            Some(' ') => ": spaces are not allowed".to_owned(),
             Some(c) if c.is_alphanumeric() || c.is_ascii_graphic() => {
-                format!(": {c:?} cannot be in it")
+                format!(": the character {c:?} is not allowed")
             }
             _ => String::new(),
         };
-        return Err(Fault::new(format!("is not an RFC 1123 label{which}")).hint(HINT));
+        return Err(Fault::new(format!("is not a valid RFC 1123 label{which}")).hint(HINT));
     }
     if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err(Fault::new("has upper-case letters").hint("write it in lower case"));
+        return Err(Fault::new("must not contain upper-case letters").hint("write the name in lower case"));
     }
     if text.starts_with('-') || text.ends_with('-') {
-        return Err(Fault::new("starts or ends with -").hint(HINT));
+        return Err(Fault::new("must not start or end with a hyphen").hint(HINT));
     }
     Ok(())
 }
 
-/// Refuses what is not dot-separated RFC 1123 labels of at most 253 characters.
+/// Checks that `text` consists of dot-separated RFC 1123 labels and has at most 253 characters.
 pub(crate) fn check_subdomain(text: &str) -> Result<(), Fault> {
     if text.len() > 253 {
         return Err(Fault::new("is longer than 253 characters"));
     }
     if !text.is_empty() && text.split('.').any(str::is_empty) {
-        let fault = Fault::new("has a dot at an end, or two in a row");
-        return Err(fault.hint("names are written without the last dot here"));
+        let fault = Fault::new("must not start or end with a dot, or contain two dots in a row");
+        return Err(fault.hint("write DNS names without the trailing dot"));
     }
     text.split('.').try_for_each(check_label)
 }

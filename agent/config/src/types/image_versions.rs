@@ -1,18 +1,23 @@
+//! The Kubernetes and etcd versions that a machine runs from its OS image.
+
 use super::KubernetesVersion;
 
-/// Which versions a machine runs, of those that its image has. They differ while a rollout raises them one after the other.
+/// The Kubernetes and etcd versions that a machine runs, chosen from those bundled in its OS image.
+/// The Kubernetes components have different versions while a rollout upgrades them one after
+/// another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageVersions {
-    /// The API server's.
+    /// The version of kube-apiserver.
     pub api_server: KubernetesVersion,
-    /// That of controller manager and scheduler, and of what is kept in the cluster.
+    /// The version of the controller manager, the scheduler and the add-ons in the cluster.
     pub controllers: KubernetesVersion,
-    /// That of kubelet and kube-proxy.
+    /// The version of kubelet and kube-proxy.
     pub kubelet: KubernetesVersion,
-    /// The image's newest Kubernetes. Older ones have folders of their own.
+    /// The newest Kubernetes version in the OS image. Older versions are stored in separate
+    /// directories.
     pub newest: KubernetesVersion,
-    /// The minor of etcd 3.
+    /// The minor version of etcd that runs, for example 6 for etcd 3.6.
     pub etcd: u16,
-    /// The image's newest one.
+    /// The newest etcd minor version in the OS image.
     pub newest_etcd: u16,
 }

@@ -1,3 +1,5 @@
+//! Settings for kubelet and its Node object.
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -7,34 +9,33 @@ use serde::{Deserialize, Serialize};
 
 use super::Arg;
 
-/// What the kubelet gets beyond its defaults.
+/// The kubelet settings from the config, which are applied on top of the defaults.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Kubelet {
-    /// Command line arguments.
+    /// Extra command line arguments for kubelet.
     pub extra_args: Vec<Arg>,
-    /// Fields merged over the rendered `KubeletConfiguration`.
+    /// Fields that override the generated `KubeletConfiguration`.
     pub extra_config: serde_json::Map<String, serde_json::Value>,
-    /// Labels of the node.
+    /// The labels to set on the Node object.
     pub labels: BTreeMap<String, String>,
-    /// Annotations of the node.
+    /// The annotations to set on the Node object.
     pub annotations: BTreeMap<String, String>,
-    /// Taints the node registers with.
+    /// The taints that the node registers with.
     pub taints: Vec<Taint>,
-    /// The node's address; none means it is chosen by the subnet filter.
+    /// The node's IP address. If `None`, the address is chosen by the subnet filter.
     pub node_ip: Option<IpAddr>,
 }
 
-/// The label that names a worker's role. Its kubelet may not set it, so a control plane's agent does when asked.
+/// The node role label for workers. A kubelet is not allowed to set this label, so a control
+/// plane's agent sets it on request.
 pub const WORKER_ROLE: &str = "node-role.kubernetes.io/worker";
 
-/// A mark on the node that keeps pods away.
+/// A Kubernetes node taint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Taint {
-    /// The key.
     pub key: String,
-    /// The value, perhaps empty.
+    /// The taint's value, which may be empty.
     pub value: String,
-    /// What it does.
     pub effect: TaintEffect,
 }
 
@@ -48,19 +49,19 @@ impl fmt::Display for Taint {
     }
 }
 
-/// What a taint does to pods that do not tolerate it.
+/// The effect of a taint on pods that do not tolerate it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum TaintEffect {
-    /// New pods are not scheduled here.
+    /// New pods are not scheduled on the node.
     NoSchedule,
-    /// New pods are scheduled here only when nowhere else fits.
+    /// New pods are scheduled on the node only if no other node fits.
     PreferNoSchedule,
-    /// New pods are not scheduled here, running ones are evicted.
+    /// New pods are not scheduled on the node, and running pods are evicted.
     NoExecute,
 }
 
 impl TaintEffect {
-    /// Kubernetes' word.
+    /// Returns the effect's name in the Kubernetes API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

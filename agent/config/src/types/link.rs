@@ -1,3 +1,5 @@
+//! Virtual network interfaces: bonds, VLANs, bridges and VRFs.
+
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -5,31 +7,32 @@ use serde::Deserialize;
 
 use super::InterfaceSelector;
 
-/// What an interface is made of that is no card.
+/// The type and settings of a virtual network interface that the machine creates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Made {
-    /// Several cards as one.
+    /// A bond of several NICs.
     Bond(Bond),
-    /// A VLAN.
+    /// An 802.1Q VLAN interface.
     Vlan {
-        /// 1 to 4094.
+        /// The VLAN ID, from 1 to 4094.
         id: u16,
-        /// What carries it: another interface of the config.
+        /// The parent interface, which must be another interface in the config.
         link: InterfaceSelector,
     },
-    /// A bridge of these.
+    /// A bridge with these interfaces as its ports.
     Bridge(Vec<InterfaceSelector>),
-    /// A routing domain.
+    /// A VRF (virtual routing and forwarding) device.
     Vrf {
-        /// Its routing table.
+        /// The ID of the VRF's routing table.
         table: u32,
-        /// Entries that belong to it, with addresses of their own.
+        /// The configured interfaces that belong to the VRF. They keep their own addresses.
         interfaces: Vec<InterfaceSelector>,
     },
 }
 
 impl Made {
-    /// What is put into it; but for a routing domain it has no addresses of its own then.
+    /// Returns the member interfaces of a bond, bridge or VRF. Only members of a VRF can have their
+    /// own addresses.
     #[must_use]
     pub fn members(&self) -> &[InterfaceSelector] {
         match self {
@@ -40,16 +43,17 @@ impl Made {
     }
 }
 
-/// A bond.
+/// The settings of a bond interface, which combines several NICs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bond {
-    /// How cards share the work.
+    /// How the bond distributes traffic across its NICs.
     pub mode: BondMode,
-    /// The cards.
+    /// The NICs that are members of the bond.
     pub interfaces: Vec<InterfaceSelector>,
-    /// What decides which card a packet takes; none leaves the kernel's.
+    /// The transmit hash policy, which selects the NIC for each packet. `None` uses the kernel
+    /// default.
     pub hash_policy: Option<HashPolicy>,
-    /// How often LACP's partner is asked to speak; none leaves the kernel's.
+    /// How often the LACP partner is asked to send LACPDUs. `None` uses the kernel default.
     pub lacp_rate: Option<LacpRate>,
 }
 
@@ -70,47 +74,48 @@ macro_rules! words {
 }
 
 words! {
-    /// How the cards of a bond share the work, in the kernel's words.
+    /// How a bond distributes traffic across its NICs. The values are the Linux bonding modes.
     BondMode {
-        /// LACP.
+        /// IEEE 802.3ad link aggregation (LACP).
         Lacp = "802.3ad",
-        /// One works, the others wait.
+        /// One NIC is active, and the others are on standby for failover.
         ActiveBackup = "active-backup",
-        /// One by one.
+        /// Sends packets on the NICs in round-robin order.
         BalanceRr = "balance-rr",
-        /// By a hash of each packet.
+        /// Selects the NIC by a hash of each packet.
         BalanceXor = "balance-xor",
-        /// All the same.
+        /// Sends every packet on all NICs.
         Broadcast = "broadcast",
-        /// By load, for what is sent.
+        /// Balances outgoing traffic by the load of each NIC.
         BalanceTlb = "balance-tlb",
-        /// By load, both ways.
+        /// Balances outgoing and incoming traffic by the load of each NIC.
         BalanceAlb = "balance-alb",
     }
 }
 
 words! {
-    /// What decides which card of a bond a packet takes, in the kernel's words.
+    /// The packet fields that a bond hashes to select a NIC. The values are those of the kernel's
+    /// `xmit_hash_policy`.
     HashPolicy {
-        /// Hardware addresses.
+        /// Hashes the MAC addresses.
         Layer2 = "layer2",
-        /// These and IP addresses.
+        /// Hashes the MAC and IP addresses.
         Layer2And3 = "layer2+3",
-        /// IP addresses and ports.
+        /// Hashes the IP addresses and ports.
         Layer3And4 = "layer3+4",
-        /// As the first, of what is inside a tunnel.
+        /// Like `layer2+3`, but uses the inner headers of tunneled packets.
         Encap2And3 = "encap2+3",
-        /// As the third, of what is inside a tunnel.
+        /// Like `layer3+4`, but uses the inner headers of tunneled packets.
         Encap3And4 = "encap3+4",
     }
 }
 
 words! {
-    /// How often LACP's partner is asked to speak.
+    /// How often the LACP partner is asked to send LACPDUs.
     LacpRate {
-        /// Every 30 seconds.
+        /// Requests an LACPDU every 30 seconds.
         Slow = "slow",
-        /// Every second.
+        /// Requests an LACPDU every second.
         Fast = "fast",
     }
 }

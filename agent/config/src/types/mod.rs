@@ -1,4 +1,4 @@
-//! The words of a valid config, one type each. Each can only be built from text that is right.
+//! The value types of a validated config. Types that are parsed from text reject invalid input.
 
 mod backup;
 mod component;

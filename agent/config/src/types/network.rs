@@ -1,3 +1,5 @@
+//! Host network settings: interfaces, routes, DNS and time servers.
+
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -7,7 +9,7 @@ use super::{Firewall, Made};
 /// An address range such as `10.0.2.0/24`.
 pub type Cidr = IpNet;
 
-/// Whether an address is good on one link alone.
+/// Whether `ip` is an IPv4 or IPv6 link-local address.
 pub fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
@@ -15,25 +17,25 @@ pub fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-/// How the machine reaches others.
+/// The host network settings of a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Network {
-    /// The interfaces; none means DHCP on every Ethernet interface.
+    /// The configured interfaces. If empty, every Ethernet interface uses DHCP.
     pub interfaces: Vec<Interface>,
-    /// The DNS servers; none means those DHCP names.
+    /// The DNS servers. If empty, the servers from DHCP are used.
     pub nameservers: Vec<IpAddr>,
-    /// The domains that short names are looked up in.
+    /// The DNS search domains.
     pub search_domains: Vec<String>,
-    /// Further lines of `/etc/hosts`: an address and its names.
+    /// Extra entries for `/etc/hosts`, each an address with its hostnames.
     pub hosts: Vec<(IpAddr, Vec<String>)>,
-    /// The time servers, names or addresses; none means those DHCP names.
+    /// The NTP servers, as hostnames or addresses. If empty, the servers from DHCP are used.
     pub time_servers: Vec<String>,
-    /// Who may reach what.
     pub firewall: Firewall,
 }
 
 impl Network {
-    /// Adds the network of a NoCloud seed, unless these settings name an interface. DNS settings that are set here are kept.
+    /// Returns these settings, with the network of a NoCloud seed filled in if no interface is
+    /// configured. Configured DNS settings take precedence over the seed's.
     #[must_use]
     pub fn or_seed(&self, seed: &Self) -> Self {
         let mut merged = self.clone();
@@ -49,7 +51,8 @@ impl Network {
         merged
     }
 
-    /// The machine's addresses, where all of them are known beforehand.
+    /// Returns the machine's static addresses, or `None` if there are none or any interface uses
+    /// DHCP.
     #[must_use]
     pub fn fixed_addresses(&self) -> Option<Vec<IpAddr>> {
         let all = self.interfaces.iter().flat_map(|i| &i.addresses);
@@ -59,39 +62,39 @@ impl Network {
     }
 }
 
-/// One network interface.
+/// The settings of one network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
-    /// Which interface is meant. One that the machine makes has its name here.
+    /// Selects the interface. For a virtual interface, this is the name to create it with.
     pub selector: InterfaceSelector,
-    /// What it is made of, where it is no card.
+    /// The bond, VLAN, bridge or VRF to create. `None` for a physical NIC.
     pub made: Option<Made>,
     /// Whether addresses come from DHCP.
     pub dhcp: bool,
-    /// Whether DHCP is asked for IPv4. Only a seed's `network-config` can turn this off.
+    /// Whether DHCP is used for IPv4. Only a seed's `network-config` can turn this off.
     pub dhcp_ipv4: bool,
-    /// Whether DHCP is asked for IPv6 too.
+    /// Whether DHCP is also used for IPv6.
     pub dhcp_ipv6: bool,
-    /// The metric of DHCP's routes.
+    /// The metric of routes received from DHCP.
     pub dhcp_metric: Option<u32>,
     /// Static addresses with their prefix length, for example `10.0.2.15/24`.
     pub addresses: Vec<IpNet>,
-    /// Static routes.
     pub routes: Vec<Route>,
-    /// Policy routing.
+    /// The policy routing rules.
     pub rules: Vec<RoutingRule>,
-    /// The MTU in bytes; none leaves the driver's.
+    /// The MTU in bytes. `None` keeps the driver's default.
     pub mtu: Option<u32>,
 }
 
-/// Which interface is meant. Names move between kernels; a hardware address does not.
+/// Selects a network interface. Interface names can change between kernel versions, but MAC
+/// addresses do not.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum InterfaceSelector {
-    /// By the kernel's name, perhaps with `*` and `?`.
+    /// Matches the kernel's interface name. May contain the wildcards `*` and `?`.
     Name(String),
-    /// By hardware address, in lower case with colons.
+    /// Matches the MAC address, written in lower case with colons.
     HardwareAddress(String),
-    /// By kernel driver, for example `virtio_net`.
+    /// Matches the kernel driver, for example `virtio_net`.
     Driver(String),
 }
 
@@ -100,25 +103,26 @@ pub enum InterfaceSelector {
 pub struct Route {
     /// The destination; `0.0.0.0/0` or `::/0` is the default route.
     pub to: IpNet,
-    /// The gateway; none means the destination is on the link.
+    /// The gateway. `None` means that the destination is directly reachable on the link.
     pub via: Option<IpAddr>,
-    /// The metric; the lowest wins.
+    /// The route metric. The route with the lowest metric is preferred.
     pub metric: Option<u32>,
-    /// Whether the gateway is on the link whatever the addresses say.
+    /// Whether the gateway is treated as directly reachable even if it is outside the interface's
+    /// subnets.
     pub on_link: bool,
-    /// The routing table; none means the usual one.
+    /// The routing table ID. `None` means the main table.
     pub table: Option<u32>,
 }
 
-/// A rule of policy routing.
+/// A policy routing rule, as in `ip rule`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutingRule {
-    /// Where packets are from.
+    /// The source range that the rule matches.
     pub from: Option<IpNet>,
-    /// Where they go.
+    /// The destination range that the rule matches.
     pub to: Option<IpNet>,
-    /// The table that is asked.
+    /// The routing table to use for matching packets.
     pub table: u32,
-    /// The lowest is asked first.
+    /// The rule's priority. Rules with lower numbers are evaluated first.
     pub priority: Option<u32>,
 }

@@ -1,24 +1,26 @@
+//! The components that a config can pass extra settings to.
+
 use std::fmt;
 
-/// A program that gets more than its defaults by a config: arguments, and what goes with them.
+/// Identifies a component that accepts extra arguments and related settings from the config.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Program {
-    /// On every node, as the one after it.
+    /// The container runtime. Runs on every Kubernetes node.
     Containerd,
-    /// Who has it run pods.
+    /// Runs on every Kubernetes node.
     Kubelet,
-    /// On machines that have a member of etcd.
+    /// Runs on machines that host an etcd member.
     Etcd,
-    /// On control planes, as those after it.
+    /// kube-apiserver, which runs on control planes.
     ApiServer,
-    /// Its controllers.
+    /// kube-controller-manager, which runs on control planes.
     ControllerManager,
-    /// Who gives pods their nodes.
+    /// kube-scheduler, which runs on control planes.
     Scheduler,
 }
 
 impl Program {
-    /// All of them.
+    /// Every configurable component.
     pub const ALL: [Self; 6] = [
         Self::Containerd,
         Self::Kubelet,
@@ -28,7 +30,7 @@ impl Program {
         Self::Scheduler,
     ];
 
-    /// Its name as a program.
+    /// Returns the name of the component's binary, such as `kube-apiserver`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -41,7 +43,7 @@ impl Program {
         }
     }
 
-    /// Where a config says what it gets.
+    /// Returns the path of the component's config section, such as `cluster.apiServer`.
     #[must_use]
     pub const fn section(self) -> &'static str {
         match self {

@@ -1,20 +1,21 @@
+//! Settings for kube-proxy.
+
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What leads services' addresses to their pods.
+/// The settings of kube-proxy, which forwards Service traffic to pods.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Proxy {
-    /// Whether the cluster gets kube-proxy.
+    /// Whether kube-proxy is deployed in the cluster.
     pub enabled: bool,
-    /// How it does it.
     pub mode: ProxyMode,
-    /// Fields merged over the rendered `KubeProxyConfiguration`.
+    /// Fields that override the generated `KubeProxyConfiguration`.
     pub extra_config: serde_json::Map<String, serde_json::Value>,
 }
 
-/// By what kube-proxy leads packets.
+/// The kernel mechanism that kube-proxy uses to forward Service traffic.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyMode {
@@ -28,7 +29,7 @@ pub enum ProxyMode {
 }
 
 impl ProxyMode {
-    /// kube-proxy's word.
+    /// Returns the value for the `mode` field of `KubeProxyConfiguration`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -1,13 +1,16 @@
+//! Machine roles.
+
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a machine is for.
+/// The role of a machine in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Runs the control plane and kubelet, and etcd unless the cluster has it elsewhere. Has the CA keys.
+    /// Runs the control plane components and kubelet, and etcd unless etcd runs on other machines.
+    /// Has the CA keys.
     ControlPlane,
     /// Runs workloads only, and holds no CA key.
     Worker,
@@ -16,7 +19,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The word a document uses.
+    /// Returns the role as it is written in a config.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -32,13 +35,13 @@ impl Role {
         self == Self::ControlPlane
     }
 
-    /// Whether it is a node of Kubernetes.
+    /// Whether machines with this role run kubelet and register as Kubernetes nodes.
     #[must_use]
     pub fn has_node(self) -> bool {
         self != Self::Etcd
     }
 
-    /// Whether it holds authorities' keys, and signs its own certificates.
+    /// Whether machines with this role hold CA keys and sign their own certificates.
     #[must_use]
     pub fn holds_keys(self) -> bool {
         self != Self::Worker

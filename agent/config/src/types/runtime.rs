@@ -1,22 +1,25 @@
+//! Settings for containerd, container registries and the outgoing HTTP proxy.
+
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// The image's own root for containers: its verified binaries and nothing else.
+/// The name of the container image that is embedded in the OS image. It contains only the OS
+/// image's verified binaries.
 pub const EMBEDDED_IMAGE: &str = "localhost/machined/embedded:1";
 
-/// What containerd gets beyond its defaults.
+/// The containerd settings from the config, which are applied on top of the defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Containerd {
-    /// Where images of a registry are fetched instead, by registry host; `*` stands for any other.
+    /// The registry mirrors, by registry host. The key `*` matches all other registries.
     pub registry_mirrors: BTreeMap<String, Mirror>,
-    /// How registries and mirrors are known, by host.
+    /// The TLS verification settings of registries and mirrors, by host.
     pub registries: BTreeMap<String, Registry>,
-    /// The image every pod's sandbox runs; [`EMBEDDED_IMAGE`] unless a document names another.
+    /// The pod sandbox (pause) image. Defaults to [`EMBEDDED_IMAGE`].
     pub sandbox_image: String,
     /// Whether containerd confines containers with AppArmor.
     pub app_armor: bool,
-    /// Fields over the rendered configuration.
+    /// Fields that override the generated containerd config.
     pub extra_config: Map<String, Value>,
 }
 
@@ -32,40 +35,41 @@ impl Default for Containerd {
     }
 }
 
-/// How a registry is known.
+/// How the TLS certificate of a container registry is verified.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Registry {
-    /// The certificate of its authority, PEM.
+    /// The CA certificate that verifies the registry, in PEM format.
     pub ca: Option<String>,
-    /// Whether any certificate will do.
+    /// Whether to skip verification of the registry's TLS certificate.
     pub skip_verify: bool,
 }
 
-/// Where requests to the outside go.
+/// The HTTP proxy for requests that leave the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutgoingProxy {
-    /// For `http://`.
+    /// The proxy URL for `http://` requests.
     pub http: String,
-    /// For `https://`.
+    /// The proxy URL for `https://` requests.
     pub https: String,
-    /// Who is asked directly beside the cluster's own.
+    /// The `NO_PROXY` entries: hosts that bypass the proxy, in addition to the cluster's own
+    /// addresses.
     pub exceptions: Vec<String>,
 }
 
-/// Where images of one registry are fetched instead.
+/// The mirrors from which the images of one container registry are pulled.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Mirror {
-    /// `http://` or `https://` URLs, tried in order.
+    /// The `http://` or `https://` URLs of the mirrors, which are tried in order.
     pub endpoints: Vec<String>,
     /// Whether each URL's path is used exactly as written.
     pub override_path: bool,
 }
 
-/// Where the control plane's programs come from.
+/// The source of the control plane components' binaries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ComponentSource {
-    /// The image's own verified binaries.
+    /// The verified binaries in the OS image.
     Embedded,
-    /// Container images below this prefix, for example `registry.example/k8s`.
+    /// Container images under this repository prefix, for example `registry.example/k8s`.
     Registry(String),
 }

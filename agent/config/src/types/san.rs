@@ -1,3 +1,5 @@
+//! Parses subject alternative names (SANs) for certificates.
+
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -5,12 +7,11 @@ use std::str::FromStr;
 use super::{check_subdomain, endpoint::looks_like_ipv4};
 use crate::problem::Fault;
 
-/// A name or address that a certificate also answers to.
+/// A subject alternative name (SAN) of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum San {
-    /// A DNS name, perhaps with a leading `*.`.
+    /// A DNS name, which may start with the wildcard `*.`.
     Dns(String),
-    /// An address.
     Ip(IpAddr),
 }
 
@@ -18,13 +19,13 @@ impl FromStr for San {
     type Err = Fault;
 
     fn from_str(text: &str) -> Result<Self, Fault> {
-        const SHAPE: &str = "a DNS name or an IP address, without port";
+        const SHAPE: &str = "write a DNS name or an IP address, without a port";
         if let Ok(ip) = text.parse() {
             return Ok(Self::Ip(ip));
         }
         if text.contains("://") {
             return Err(
-                Fault::new("is a URL").hint("the host's name alone, without https:// and port")
+                Fault::new("must be a DNS name or IP address, not a URL").hint("write only the hostname, without https:// and the port")
             );
         }
         let name = text.strip_prefix("*.").unwrap_or(text);

@@ -1,12 +1,13 @@
-//! Where a machine's logs go.
+//! Settings for forwarding a machine's logs to a syslog server.
 
-/// The valid form.
+/// The remote syslog server that a machine forwards its logs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Syslog {
-    /// "tls", "tcp" or "udp".
+    /// The transport: `"tls"`, `"tcp"` or `"udp"`.
     pub protocol: &'static str,
-    /// `HOST:PORT`.
+    /// The syslog server's address as `HOST:PORT`.
     pub server: String,
-    /// Who has signed the server's certificate, PEM; always there with "tls".
+    /// The CA certificate that verifies the server, in PEM format. Always present if the protocol
+    /// is `"tls"`.
     pub ca: Option<String>,
 }

@@ -1,9 +1,11 @@
+//! Parses Kubernetes versions and defines the supported range.
+
 use std::fmt;
 use std::str::FromStr;
 
 use crate::problem::Fault;
 
-/// A Kubernetes version this build knows how to run: v1.20 to v1.37, any patch.
+/// A Kubernetes version that this build can run: any patch release of v1.20 to v1.37.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KubernetesVersion {
     major: u16,
@@ -12,20 +14,23 @@ pub struct KubernetesVersion {
 }
 
 impl KubernetesVersion {
-    /// The oldest minor version (1.20) that can be rendered.
+    /// The oldest Kubernetes minor version (1.20) that this build can generate configuration for.
     pub const OLDEST_MINOR: u16 = 20;
-    /// The newest minor version (1.37) that can be rendered.
+    /// The newest Kubernetes minor version (1.37) that this build can generate configuration for.
     pub const NEWEST_MINOR: u16 = 37;
-    /// The oldest minor version that is supported: the newest three are, as by Kubernetes itself.
+    /// The oldest supported minor version. Like upstream Kubernetes, this project supports the
+    /// newest three.
     pub const OLDEST_SUPPORTED_MINOR: u16 = Self::NEWEST_MINOR - 2;
-    /// The newest supported release: the image's, and the default wherever a version may be left out.
+    /// The newest supported Kubernetes release. It is bundled in the OS image and is the default if
+    /// no version is specified.
     pub const NEWEST: Self = Self {
         major: 1,
         minor: Self::NEWEST_MINOR,
         patch: 3,
     };
 
-    /// Of a minor alone, such as `v1.37`: the newest patch that this build knows of it.
+    /// Parses a version without a patch number, such as `v1.37`. The patch number is that of
+    /// [`Self::NEWEST`] for the newest minor version, and 0 otherwise.
     #[must_use]
     pub fn of_minor(text: &str) -> Option<Self> {
         let minor = text.strip_prefix("v1.")?;
@@ -40,36 +45,35 @@ impl KubernetesVersion {
         format!("v1.{minor}.{patch}").parse().ok()
     }
 
-    /// The minor alone, as a config may say it: `v1.37`.
+    /// Formats the version without the patch number, such as `v1.37`.
     #[must_use]
     pub fn minor_alone(self) -> String {
         format!("v{}.{}", self.major, self.minor)
     }
 
-    /// The versions that can be rendered, in words.
+    /// Returns the range of accepted versions as text for messages.
     pub(crate) fn known() -> String {
         format!("v1.{} to v1.{}", Self::OLDEST_MINOR, Self::NEWEST_MINOR)
     }
 
-    /// The first number; always 1.
+    /// Returns the major version, which is always 1.
     #[must_use]
     pub fn major(self) -> u16 {
         self.major
     }
 
-    /// The second number, 20 to 37.
+    /// Returns the minor version, from 20 to 37.
     #[must_use]
     pub fn minor(self) -> u16 {
         self.minor
     }
 
-    /// The third number.
     #[must_use]
     pub fn patch(self) -> u16 {
         self.patch
     }
 
-    /// Whether this is 1.`minor` or newer: the question every version gate asks.
+    /// Whether this version is 1.`minor` or newer. Version-dependent behavior uses this check.
     #[must_use]
     pub fn at_least(self, minor: u16) -> bool {
         self.minor >= minor
@@ -81,9 +85,10 @@ impl FromStr for KubernetesVersion {
 
     fn from_str(text: &str) -> Result<Self, Fault> {
         let shape =
-            || Fault::new("is not a version").hint(format!("write it like {}", Self::NEWEST));
+            || Fault::new("is not a valid Kubernetes version").hint(format!("write a version such as {}", Self::NEWEST));
         let numbers = text.strip_prefix('v').unwrap_or(text);
-        // A suffix such as -rc.1 names a build nobody runs for long; gates by minor would be wrong.
+        // Suffixes such as `-rc.1` are rejected: pre-releases are short-lived, and checks by minor
+        // version would be wrong for them.
         let parts: Vec<&str> = numbers.split('.').collect();
         let [major, minor, patch] = parts.as_slice() else {
             return Err(shape());
@@ -101,13 +106,13 @@ impl FromStr for KubernetesVersion {
             patch: number(patch)?,
         };
         if !text.starts_with('v') {
-            return Err(Fault::new("lacks its v").hint(format!("write v{numbers}")));
+            return Err(Fault::new("the version must start with v").hint(format!("write v{numbers}")));
         }
         let known = Self::OLDEST_MINOR..=Self::NEWEST_MINOR;
         if version.major != 1 || !known.contains(&version.minor) {
             return Err(
-                Fault::new(format!("{version} is not a version this build knows"))
-                    .hint(format!("{} are known", Self::known())),
+                Fault::new(format!("Kubernetes {version} is not supported by this build"))
+                    .hint(format!("use a version from {}", Self::known())),
             );
         }
         Ok(version)

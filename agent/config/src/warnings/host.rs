@@ -1,4 +1,5 @@
-//! What is seldom meant of the machine itself.
+//! Warnings about host settings: DNS, routes, the node address, registry mirrors and kernel
+//! settings.
 
 use std::net::IpAddr;
 
@@ -21,12 +22,12 @@ pub(super) fn warnings(config: &MachineConfig) -> impl Iterator<Item = String> {
     all.into_iter().flatten()
 }
 
-/// Only DHCP and the config bring name servers.
+/// Warns if the machine has no DNS server. DNS servers come only from DHCP or the config.
 fn unnamed(config: &MachineConfig) -> Option<String> {
     let network = config.network();
     let none = network.nameservers.is_empty() && network.fixed_addresses().is_some();
     none.then(|| {
-        "machine.network has static addresses and no nameservers: registries and time servers are not found by name"
+        "machine.network has static addresses but no nameservers: the hostnames of registries and time servers cannot be resolved"
             .to_owned()
     })
 }
@@ -36,7 +37,7 @@ fn unrouted(config: &MachineConfig) -> Option<String> {
     network.fixed_addresses()?;
     let mut routes = network.interfaces.iter().flat_map(|i| &i.routes);
     (!routes.any(|route| route.to.prefix_len() == 0)).then(|| {
-        "machine.network has static addresses and no default route: the machine reaches its own networks alone"
+        "machine.network has static addresses but no default route: the machine can reach only its local networks"
             .to_owned()
     })
 }
@@ -45,11 +46,12 @@ fn outside(config: &MachineConfig) -> Option<String> {
     let fixed = config.network().fixed_addresses()?;
     let none = !fixed.iter().any(|ip| config.node_ip_allowed(*ip));
     (none && config.kubelet().node_ip.is_none()).then(|| {
-        "machine.nodeAddress.subnets has none of the machine's addresses: it would have none as a node".to_owned()
+        "machine.nodeAddress.subnets matches none of the machine's addresses: the node will have no IP address".to_owned()
     })
 }
 
-/// What pods ask is the cluster's DNS, or a cache on the node.
+/// Warns if `clusterDNS` is neither a Service address nor the link-local address of a node-local
+/// DNS cache.
 fn unresolved(config: &MachineConfig) -> Option<String> {
     let asked = config
         .kubelet()
@@ -65,12 +67,13 @@ fn unresolved(config: &MachineConfig) -> Option<String> {
     let ip = strange.next()?;
     let nets: Vec<_> = services.iter().map(IpNet::to_string).collect();
     Some(format!(
-        "machine.kubelet.extraConfig clusterDNS {ip} is no service of this cluster ({}): pods there may find no name",
+        "clusterDNS {ip} in machine.kubelet.extraConfig is outside the service subnet ({}): pods on this node may be unable to resolve names",
         nets.join(",")
     ))
 }
 
-/// containerd asks by the registry's name in images, which these are not.
+/// Warns about Docker Hub hostnames that never match. containerd looks up settings by the registry
+/// in the image name, which is `docker.io`.
 fn unmirrored(config: &MachineConfig) -> Option<String> {
     let containerd = config.containerd();
     let mirrors = containerd.registry_mirrors.keys();
@@ -78,14 +81,16 @@ fn unmirrored(config: &MachineConfig) -> Option<String> {
     let name =
         named.find(|name| ["registry-1.docker.io", "index.docker.io"].contains(&name.as_str()))?;
     Some(format!(
-        "machine.containerd has {name}, which no image is from: those of Docker Hub are from docker.io"
+        "machine.containerd has an entry for {name}, which matches no image name: use docker.io for Docker Hub images"
     ))
 }
 
-/// Programs that have registries below a path of their own, and answer there.
+/// URL path prefixes under which registry servers such as Nexus and Artifactory do serve the
+/// registry API.
 const PATHS: [&str; 3] = ["repository/", "artifactory/", "api/"];
 
-/// Harbor has its projects behind `/v2`, and a web page where `/v2` comes last.
+/// Warns about a mirror URL that looks like a Harbor project without `/v2`. Harbor serves projects
+/// at `/v2/PROJECT`, and returns a web page for `/PROJECT/v2`.
 fn beside(config: &MachineConfig) -> Option<String> {
     let mirrors = config.containerd().registry_mirrors.values();
     let mut urls = mirrors.flat_map(|mirror| &mirror.endpoints);
@@ -95,8 +100,7 @@ fn beside(config: &MachineConfig) -> Option<String> {
         let known = path == "v2" || path.starts_with("v2/") || path.contains("/v2/");
         (!known && !PATHS.iter().any(|known| path.starts_with(known))).then(|| {
             format!(
-                "machine.containerd.registryMirrors {url} is asked at /{path}/v2: a project of Harbor's is \
-                 {scheme}://{host}/v2/{path}"
+                "containerd will query the mirror {url} in machine.containerd.registryMirrors at /{path}/v2: for a Harbor project, use {scheme}://{host}/v2/{path}"
             )
         })
     })
@@ -107,7 +111,7 @@ fn pages(config: &MachineConfig) -> Option<String> {
     let first = |name: &str| arguments.iter().position(|one| one.starts_with(name));
     let (count, size) = (first("hugepages=")?, first("hugepagesz=")?);
     (count < size).then(|| {
-        "machine.kernelArguments has hugepages= before hugepagesz=: it counts pages of the usual size then".to_owned()
+        "machine.kernelArguments has hugepages= before hugepagesz=: the count then applies to the default huge page size".to_owned()
     })
 }
 
@@ -124,7 +128,7 @@ fn one_family(config: &MachineConfig) -> Option<String> {
     let mut nets = config.pod_subnets().iter().chain(config.service_subnets());
     nets.any(|net| net.addr().is_ipv6()).then(|| {
         format!(
-            "machine.sysctls {name} takes IPv6 away, and the cluster's pods and services have it"
+            "machine.sysctls disables IPv6 with {name}, but the cluster has IPv6 pod or service subnets"
         )
     })
 }

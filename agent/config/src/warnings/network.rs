@@ -1,4 +1,5 @@
-//! What is seldom meant of the ways into a machine and out of it.
+//! Warnings about time servers, default routes, bond and bridge MAC addresses, and firewalled
+//! metrics ports.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,7 +11,8 @@ use crate::types::{
     Component, Interface, InterfaceSelector, Made, Network, Route, Transport, is_link_local,
 };
 
-/// The metric of DHCP's routes and of advertised ones, and the kernel's of other IPv6 routes.
+/// The default metric of routes from DHCP and router advertisements, and the kernel's default for
+/// other IPv6 routes.
 const USUAL_METRIC: u32 = 1024;
 
 pub(super) fn warnings(config: &MachineConfig) -> impl Iterator<Item = String> {
@@ -24,30 +26,33 @@ pub(super) fn warnings(config: &MachineConfig) -> impl Iterator<Item = String> {
     all.into_iter().flatten()
 }
 
-/// Only DHCP and the config bring time servers.
+/// Warns if the machine has no time server. Time servers come only from DHCP or the config.
 fn untimed(config: &MachineConfig) -> Option<String> {
     let network = config.network();
     let none = network.time_servers.is_empty() && network.fixed_addresses().is_some();
     none.then(|| {
-        "machine.network has static addresses and no timeServers: nobody tells the machine the time"
+        "machine.network has static addresses but no timeServers: the machine's clock will not be synchronized"
             .to_owned()
     })
 }
 
-/// Of default routes that are equal, the kernel takes the one that was there first.
+/// Warns if several default routes have the same metric. The kernel then uses the route that was
+/// added first.
 fn undecided(config: &MachineConfig) -> Option<String> {
     let out = outward(config.network(), ipv4_nodes(config));
     (out.len() > 1 && !chosen(config)).then(|| {
         let names: Vec<_> = out.iter().map(|one| name(&one.selector)).collect();
         format!(
-            "machine.network leads out by {} alike: who answers first in a boot decides on the node's address. \
-             dhcpOptions.routeMetric or machine.nodeAddress.subnets does it for good",
+            "machine.network has default routes with the same metric on {}: the node's address \
+             depends on which interface is ready first at boot. Set dhcpOptions.routeMetric or \
+             machine.nodeAddress.subnets to make it stable",
             names.join(" and ")
         )
     })
 }
 
-/// The node's address is that of the way out, and the cluster may be on another one.
+/// Warns if the cluster is reached through an interface other than the one with the default route,
+/// which provides the node's address.
 fn elsewhere(config: &MachineConfig) -> Option<String> {
     let (network, ipv4) = (config.network(), ipv4_nodes(config));
     let shared = config.virtual_ip().map(|shared| shared.address);
@@ -62,15 +67,17 @@ fn elsewhere(config: &MachineConfig) -> Option<String> {
     let toward = toward(network, cluster)?;
     (toward.selector != out.selector && !chosen(config)).then(|| {
         format!(
-            "machine.network leads out by {}, whose address will be the node's, and to the cluster ({cluster}) by {}: \
-             machine.nodeAddress.subnets names the network whose address it is to be",
+            "machine.network has its default route on {}, whose address becomes the node's \
+             address, but reaches the cluster ({cluster}) through {}: set \
+             machine.nodeAddress.subnets to choose the node's network",
             name(&out.selector),
             name(&toward.selector)
         )
     })
 }
 
-/// networkd gives a bond or bridge a hardware address of its own, unless it is told a card's.
+/// Warns if a bond or bridge uses DHCP with a generated MAC address. networkd generates one unless
+/// it is given a NIC's MAC address.
 fn unknown(config: &MachineConfig) -> Option<String> {
     let all = &config.network().interfaces;
     let is_card = |member: &&InterfaceSelector| !all.iter().any(|one| one.selector == **member);
@@ -82,23 +89,25 @@ fn unknown(config: &MachineConfig) -> Option<String> {
     })?;
     let (own, card) = (name(own), name(card));
     Some(format!(
-        "machine.network {own} has a hardware address of its own, by which DHCP does not know the machine: \
-         with hardwareAddress in place of {card} it has that card's"
+        "interface {own} in machine.network gets a generated MAC address that the DHCP server \
+         does not know: select {card} by hardwareAddress so that {own} uses that NIC's MAC \
+         address"
     ))
 }
 
-/// Whether the config says which address is the node's.
+/// Whether the config selects the node's address, with `nodeIP` or `nodeAddress.subnets`.
 fn chosen(config: &MachineConfig) -> bool {
     config.kubelet().node_ip.is_some() || !config.node_ip_subnets().is_empty()
 }
 
-/// The family of nodes' addresses.
+/// Whether node addresses are IPv4. They use the IP family of the first pod subnet.
 fn ipv4_nodes(config: &MachineConfig) -> bool {
     let pods = config.pod_subnets().first();
     pods.is_none_or(|net| net.addr().is_ipv4())
 }
 
-/// Those with the best default route; several, where that is the same.
+/// Returns the interfaces whose default route has the lowest metric. There are several if the
+/// metrics are equal.
 fn outward(network: &Network, ipv4: bool) -> Vec<&Interface> {
     let all = network.interfaces.iter();
     let ways = all.filter(|one| !is_apart(one, network));
@@ -109,7 +118,7 @@ fn outward(network: &Network, ipv4: bool) -> Vec<&Interface> {
     best.map(|(_, one)| *one).collect()
 }
 
-/// Whether it is in a routing domain of its own.
+/// Whether the interface is a member of a VRF.
 fn is_apart(interface: &Interface, network: &Network) -> bool {
     let mut made = network
         .interfaces
@@ -120,7 +129,7 @@ fn is_apart(interface: &Interface, network: &Network) -> bool {
     })
 }
 
-/// Of an interface's default route, if it has one.
+/// Returns the metric of the interface's default route, or `None` if it has no default route.
 fn metric(interface: &Interface, ipv4: bool) -> Option<u32> {
     let asks = interface.dhcp && (ipv4 || interface.dhcp_ipv6);
     let told = asks.then(|| interface.dhcp_metric.unwrap_or(USUAL_METRIC));
@@ -138,7 +147,7 @@ fn main_routes(interface: &Interface) -> impl Iterator<Item = &Route> {
         .filter(|route| route.table.is_none())
 }
 
-/// By which an address is reached, where the config says so by more than a default route.
+/// Returns the interface with the most specific route to `ip`. Default routes are ignored.
 fn toward(network: &Network, ip: IpAddr) -> Option<&Interface> {
     let all = network.interfaces.iter();
     let near = all.filter(|one| !is_apart(one, network)).flat_map(|one| {
@@ -159,7 +168,8 @@ fn name(selector: &InterfaceSelector) -> &str {
     }
 }
 
-/// Metrics that the config opens to all, and that the firewall keeps for pods.
+/// Warns about metrics ports that listen on a non-loopback address, but that the firewall opens
+/// only to pods.
 fn kept_out(config: &MachineConfig) -> Option<String> {
     let firewall = &config.network().firewall;
     let admitted = |port: &u16| {
@@ -184,7 +194,7 @@ fn kept_out(config: &MachineConfig) -> Option<String> {
     let kept: Vec<_> = kept.map(|port| port.to_string()).collect();
     (firewall.enabled && !kept.is_empty()).then(|| {
         format!(
-            "the firewall lets pods alone to the metrics on {}: an entry of machine.network.firewall.ingress admits others",
+            "the firewall allows only pods to reach the metrics ports {}: add a rule to machine.network.firewall.ingress to allow other clients",
             kept.join(", ")
         )
     })

@@ -1,14 +1,15 @@
-//! Ranges that are used up sooner than one expects.
+//! Warns about a pod subnet that is too small for the cluster to grow.
 
 use ipnet::IpNet;
 
 use crate::machine::MachineConfig;
 use crate::types::Role;
 
-/// With fewer nodes a cluster is seldom at its end.
+/// A pod subnet with space for fewer nodes than this causes a warning.
 const FEW: u32 = 8;
 
-/// Every node gets a part of the pods' range, and one without a part has no pods.
+/// Warns if the pod subnet has space for only a few nodes. Each node needs its own pod CIDR from
+/// the subnet to run pods.
 pub(super) fn parts(config: &MachineConfig) -> Option<String> {
     let args = &config.controller_manager().extra_args;
     let given = !args
@@ -35,7 +36,7 @@ pub(super) fn parts(config: &MachineConfig) -> Option<String> {
                 count => format!("{count} nodes"),
             };
             format!(
-                "cluster.networking.podSubnet {range} is for {nodes}: each takes a /{part} of it, and a further one gets no pods"
+                "cluster.networking.podSubnet {range} has space for only {nodes}: each node takes a /{part}, and additional nodes cannot run pods"
             )
         })
     })

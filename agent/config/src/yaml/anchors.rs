@@ -1,27 +1,29 @@
-//! Anchors, aliases and merge keys of inputs whose own tools read them: values stand where they are used.
+//! Expands YAML anchors, aliases and merge keys in the files of other tools that support them.
 
 use std::collections::HashMap;
 
 use super::{Body, Key, Node, Place};
 
-/// What has a name so far.
+/// The values that have a YAML anchor, by anchor ID.
 #[derive(Default)]
 pub(super) struct Anchors(HashMap<usize, Node>);
 
 impl Anchors {
-    /// Remembers a value that is complete; 0 is no anchor.
+    /// Stores a completely parsed value under its anchor ID. The ID 0 means that there is no
+    /// anchor.
     pub(super) fn keep(&mut self, anchor: usize, node: &Node) {
         if anchor != 0 {
             self.0.insert(anchor, node.clone());
         }
     }
 
-    /// How many values an anchor's is; none where it is not complete, as inside of itself.
+    /// Returns the number of values under an anchor, or `None` if the anchored value is incomplete,
+    /// as with a recursive alias.
     pub(super) fn size(&self, anchor: usize) -> Option<usize> {
         self.0.get(&anchor).map(size)
     }
 
-    /// The value, as if it was written at a place.
+    /// Returns a copy of the anchored value, with `place` as its source position.
     pub(super) fn at(&self, anchor: usize, place: Place) -> Option<Node> {
         let node = self.0.get(&anchor)?.clone();
         Some(Node { place, ..node })
@@ -37,7 +39,8 @@ fn size(node: &Node) -> usize {
     1 + below
 }
 
-/// A mapping with what its `<<` brings: its own keys go before those.
+/// Expands the `<<` merge keys of a mapping. The mapping's own keys take precedence over merged
+/// keys.
 pub(super) fn merged(entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
     let is_merge = |key: &Key| key.text.as_deref() == Some("<<");
     if !entries.iter().any(|(key, _)| is_merge(key)) {
@@ -52,7 +55,7 @@ pub(super) fn merged(entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
         };
         for map in maps {
             let Body::Map(entries) = map.body else {
-                // Told as the unknown field that it is then.
+                // Keep the invalid merge key, so that it is reported as an unknown field later.
                 own.push((key.clone(), map));
                 continue;
             };

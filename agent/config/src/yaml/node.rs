@@ -1,4 +1,4 @@
-//! Values that know where they were written.
+//! The YAML tree, in which every key and value has its source position.
 
 use std::ops::Range;
 
@@ -7,55 +7,53 @@ use serde_json::Value;
 use crate::path::{Path, Step};
 use crate::scalar;
 
-/// A place in the text, both counted from 1.
+/// A line and column in the source text, both counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// Its line.
     pub line: usize,
-    /// Its column.
     pub column: usize,
 }
 
-/// A key of a mapping.
+/// A key of a YAML mapping, with its source position.
 #[derive(Debug, Clone)]
 pub struct Key {
-    /// None for a key that is no single word, already reported.
+    /// The key's text. `None` if the key is not a plain scalar, which the parser has already
+    /// reported.
     pub text: Option<String>,
-    /// Where it begins.
+    /// The position at which the key starts.
     pub place: Place,
 }
 
-/// A value.
+/// A parsed YAML value, with its source position.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Where it begins.
+    /// The position at which the value starts.
     pub place: Place,
-    /// The bytes of the text that a scalar takes up, quotes and block indicator included.
+    /// The byte range of a scalar in the source text, including quotes and the block indicator.
     pub bytes: Range<usize>,
-    /// What it is.
     pub body: Body,
 }
 
-/// What a value is.
+/// The content of a YAML node: a scalar, a list or a mapping.
 #[derive(Debug, Clone)]
 pub enum Body {
-    /// A text, a number or a truth value.
+    /// A string, number or boolean.
     Scalar {
-        /// Without quotes and escapes.
+        /// The scalar's text, with quotes removed and escapes decoded.
         text: String,
-        /// Written bare, so that it may be a number, a truth value or null.
+        /// Whether the scalar is unquoted, and may therefore be a number, a boolean or null.
         plain: bool,
     },
-    /// A sequence.
+    /// A YAML sequence.
     List(Vec<Node>),
-    /// A mapping, in the order that it was written in.
+    /// A YAML mapping, with its entries in source order.
     Map(Vec<(Key, Node)>),
-    /// Something this format has no use for, already reported.
+    /// An unsupported YAML construct, such as a tag or alias, that the parser has already reported.
     Refused,
 }
 
 impl Node {
-    /// Whether nothing was written: an empty value, `~` or `null`.
+    /// Whether the value is YAML null: empty, `~` or `null`.
     pub fn is_nothing(&self) -> bool {
         match &self.body {
             Body::Scalar { text, plain: true } => {
@@ -65,7 +63,7 @@ impl Node {
         }
     }
 
-    /// What this is, in a reader's words.
+    /// Returns the value's type for error messages, such as "a list".
     pub fn describe(&self) -> &'static str {
         match &self.body {
             _ if self.is_nothing() => "nothing",
@@ -82,11 +80,11 @@ impl Node {
             Body::Scalar { .. } => "text",
             Body::List(_) => "a list",
             Body::Map(_) => "a mapping",
-            Body::Refused => "something else",
+            Body::Refused => "an unsupported YAML value",
         }
     }
 
-    /// The value of a key, if this is a mapping that has it.
+    /// Returns the value for `key`, or `None` if this is not a mapping or the key is missing.
     pub fn get(&self, key: &str) -> Option<&Node> {
         match &self.body {
             Body::Map(entries) => entries
@@ -97,7 +95,7 @@ impl Node {
         }
     }
 
-    /// The value at a path below this one.
+    /// Returns the nested value at `path`, which is relative to this node.
     pub fn at(&self, path: &Path) -> Option<&Node> {
         path.steps()
             .iter()
@@ -108,7 +106,7 @@ impl Node {
             })
     }
 
-    /// The entries, if this is a list.
+    /// Returns the list's entries, or an empty slice if this is not a list.
     pub fn entries(&self) -> &[Node] {
         match &self.body {
             Body::List(entries) => entries,
@@ -116,7 +114,7 @@ impl Node {
         }
     }
 
-    /// Moves it and all in it down by so many lines.
+    /// Adds `lines` to the line number of this node and of all nested keys and values.
     pub fn lower(&mut self, lines: usize) {
         self.place.line += lines;
         match &mut self.body {
@@ -131,7 +129,7 @@ impl Node {
         }
     }
 
-    /// The text, if this is a scalar.
+    /// Returns the scalar's text, or `None` if this is not a scalar.
     pub fn text(&self) -> Option<&str> {
         match &self.body {
             Body::Scalar { text, .. } => Some(text),

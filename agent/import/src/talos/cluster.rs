@@ -1,4 +1,4 @@
-//! The part `cluster`.
+//! Imports the `cluster` section of a Talos config.
 
 use machine_config::Endpoint;
 use serde_json::json;
@@ -63,18 +63,18 @@ pub(super) fn cluster(item: Option<Item>, words: &Words, account: &mut Account) 
         for (name, why, instead) in [
             (
                 "discovery",
-                "machines find each other by the endpoint",
-                "nothing is needed",
+                "there is no discovery service: machines find each other through the control plane endpoint",
+                "no action is needed",
             ),
             (
                 "adminKubeconfig",
-                "is said where one is made",
-                "machinectl kubeconfig --lifetime",
+                "the lifetime of an admin kubeconfig is set when the kubeconfig is created",
+                "use machinectl kubeconfig --lifetime",
             ),
             (
                 "extraManifestHeaders",
-                "machines fetch no manifests",
-                "remove it",
+                "machines do not download manifests",
+                "remove this setting",
             ),
         ] {
             account.leave_unless(section.take(name), &[], why, instead);
@@ -82,7 +82,7 @@ pub(super) fn cluster(item: Option<Item>, words: &Words, account: &mut Account) 
     });
 }
 
-/// A URL, whose port is 443 where it has none.
+/// Imports the control plane endpoint. Talos uses a URL, so a missing port means 443.
 pub(super) fn endpoint(item: Option<Item>, account: &mut Account) {
     let Some(item) = item else { return };
     let Some(text) = account.text(&item).filter(|text| !text.is_empty()) else {
@@ -103,11 +103,11 @@ pub(super) fn endpoint(item: Option<Item>, account: &mut Account) {
     };
     let whole = format!("{host}:443");
     if bare && whole.parse::<Endpoint>().is_ok() {
-        let what = format!("has no port, which is 443 for a URL: {whole}");
+        let what = format!("is a URL without a port, so it is imported with the HTTPS default as {whole}");
         account.note(
             &item.origin,
             &what,
-            "--endpoint HOST:6443 for Kubernetes' own",
+            "pass --endpoint HOST:6443 to use the default Kubernetes API port",
         );
         account.endpoint = Some((whole, item.origin));
     } else {
@@ -116,12 +116,12 @@ pub(super) fn endpoint(item: Option<Item>, account: &mut Account) {
 }
 
 pub(super) fn api_port(item: Option<Item>, account: &mut Account) {
-    let why = "the API server always listens on 6443";
-    let instead = "let what is in front of it lead there; the endpoint may have another port";
+    let why = "the API server always listens on port 6443";
+    let instead = "point your load balancer at port 6443; the control plane endpoint can use another port";
     account.leave_unless(item, &["6443", "0"], why, instead);
 }
 
-/// The cluster's ranges and domain.
+/// Imports the pod and service subnets, the node CIDR mask sizes and the DNS domain.
 pub(super) fn ranges(section: &mut Section, account: &mut Account) {
     let to = at(&["cluster", "networking"]);
     account.carry(section.take("dnsDomain"), to.key("dnsDomain"));
@@ -165,8 +165,8 @@ fn cni(item: Option<Item>, words: &Words, account: &mut Account) {
     if kind == "custom" {
         account.leave(
             &cni.origin,
-            "machines fetch no manifests",
-            "install the network with kubectl or cluster.extraManifests",
+            "machines do not download CNI manifests",
+            "install the pod network with kubectl or cluster.extraManifests",
         );
     } else if kind == "flannel" {
         flannel(&cni, account);
@@ -176,12 +176,12 @@ fn cni(item: Option<Item>, words: &Words, account: &mut Account) {
 pub(super) fn flannel(item: &Item, account: &mut Account) {
     account.leave(
         &item.origin,
-        "is the built-in network's work here",
-        "--network-addon none, if you install another",
+        "Flannel is replaced by the built-in pod network",
+        "pass --network-addon none if you install another pod network",
     );
 }
 
-/// A manifest's text.
+/// Adds an inline manifest to `cluster.extraManifests`.
 pub(super) fn manifest(item: Option<Item>, account: &mut Account) {
     let Some(item) = item else { return };
     if let Some(text) = account.text(&item).filter(|text| !text.trim().is_empty()) {
@@ -192,18 +192,19 @@ pub(super) fn manifest(item: Option<Item>, account: &mut Account) {
 
 pub(super) fn external_manifest(item: Option<Item>, account: &mut Account) {
     let instead =
-        "write its text into cluster.extraManifests, or machinectl gen config --manifest FILE";
-    account.leave_unless(item, &[], "machines fetch no manifests", instead);
+        "paste the manifest into cluster.extraManifests, or use machinectl gen config --manifest FILE";
+    account.leave_unless(item, &[], "machines do not download manifests", instead);
 }
 
-/// A cloud's controller, for which each program is told to leave its work to it.
+/// Reports `externalCloudProvider` as skipped. The equivalent is a `cloud-provider` argument on
+/// each component.
 fn cloud_provider(section: &mut Section, account: &mut Account) {
     let enabled = section.take("enabled");
     account.leave_unless(
         enabled,
         &["false"],
-        "is said to each program",
-        "cloud-provider: external in extraArgs of machine.kubelet and cluster.controllerManager",
+        "an external cloud provider must be configured on each component",
+        "add cloud-provider: external to extraArgs of machine.kubelet and cluster.controllerManager",
     );
     for url in account.entries(section.take("manifests")) {
         external_manifest(Some(url), account);

@@ -1,4 +1,5 @@
-//! Documents of their own, in which newer Talos releases say what `machine` and `cluster` said.
+//! Imports the separate config documents that replace the `machine` and `cluster` sections in newer
+//! Talos releases.
 
 use machine_config::syntax::{Node, Step};
 
@@ -12,22 +13,23 @@ use super::patches::Gone;
 use super::{cluster, environment, install, kubelet, kubernetes, machine, programs};
 use super::{registries, rules, storage, system, wires};
 
-/// What several documents say together.
+/// Settings that are collected from several documents and imported together at the end.
 #[derive(Default)]
 pub(super) struct Parts {
     pub(super) links: Links,
-    /// Settings of admission plugins, one a document.
+    /// The admission plugin configs, one per document.
     pub(super) plugins: Vec<Item>,
-    /// Where the cluster's ranges are said: who brings the pod network is a document beside it.
+    /// The `KubeNetworkConfig` document, if any. With this format, the pod network is a separate
+    /// document.
     pub(super) network: Option<Item>,
     pub(super) flannel: bool,
-    /// Where a patch takes the pod network away that Talos generates.
+    /// The origin of a patch that deletes the Flannel document that Talos generates.
     unplugged: Option<Origin>,
 }
 
 type Read = fn(&mut Section, &mut Parts, &mut Account);
 
-/// Kinds that say what the others depend on.
+/// Document kinds that are imported first, because other documents depend on them.
 const FIRST: [(&str, Read); 2] = [
     ("KubeClusterConfig", kubernetes::cluster),
     ("KubeNetworkConfig", |section, _, account| {
@@ -35,7 +37,7 @@ const FIRST: [(&str, Read); 2] = [
     }),
 ];
 
-/// Kinds that have a counterpart here.
+/// The importer for each remaining document kind that has an equivalent in a `MachineConfig`.
 const READ: [(&str, Read); 43] = [
     ("HostnameConfig", wires::hostname),
     ("LinkAliasConfig", wires::alias),
@@ -121,7 +123,7 @@ const READ: [(&str, Read); 43] = [
     ("KubeAuthorizerConfig", kubernetes::authorizer),
 ];
 
-/// Documents by kind, until their turn.
+/// The Talos documents that have not been imported yet, each with its kind.
 #[derive(Default)]
 pub(super) struct Documents(Vec<(String, Item)>);
 
@@ -132,7 +134,7 @@ impl Documents {
         self.0.push((kind, item));
     }
 
-    /// What is to be known before anything else.
+    /// Imports the documents that all other settings depend on.
     pub(super) fn first(&mut self, parts: &mut Parts, account: &mut Account) {
         if let Some((_, item)) = self.0.iter().find(|(kind, _)| kind == "KubeNetworkConfig") {
             let (origin, node) = (item.origin.clone(), item.node.clone());
@@ -141,7 +143,7 @@ impl Documents {
         self.read(&FIRST, parts, account);
     }
 
-    /// All others.
+    /// Imports all remaining documents, and reports those without an equivalent as skipped.
     pub(super) fn rest(mut self, parts: &mut Parts, account: &mut Account) {
         self.0.retain(|(kind, item)| {
             let flannel = kind == "KubeFlannelCNIConfig";
@@ -178,7 +180,8 @@ impl Documents {
     }
 }
 
-/// What patches take out of a config that Talos generates: here it is not there, or it is said otherwise.
+/// Handles patches that delete Talos defaults. Each deletion is converted to a setting or reported
+/// as skipped.
 pub(super) fn without(gone: Vec<Gone>, parts: &mut Parts, account: &mut Account) {
     let controls = account.draft.text(&["machine", "role"]) == Some("controlplane");
     for Gone { kind, path, origin } in gone {
@@ -196,8 +199,8 @@ pub(super) fn without(gone: Vec<Gone>, parts: &mut Parts, account: &mut Account)
             }
             (NO_LOAD_BALANCER, _) if controls => account.leave(
                 &origin,
-                "control plane machines have this label: a cloud's load balancers and MetalLB leave them out",
-                "ignoreExcludeLB in the values of MetalLB's chart",
+                "control planes always have this label, so cloud load balancers and MetalLB exclude them",
+                "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
             ),
             _ => {
                 let what = if path.steps().is_empty() {
@@ -205,20 +208,21 @@ kind
 } else {
 path.to_string()
 };
-                let why = format!("takes {what} away, which no config here has");
-                account.leave(&origin, &why, "nothing is needed");
+                let why = format!("deletes {what}, which the imported config does not contain");
+                account.leave(&origin, &why, "no action is needed");
             }
         }
     }
 }
 
-/// What a document is about.
+/// Takes the document's `name` field. Returns an empty string if it is missing.
 pub(super) fn name(section: &mut Section, account: &mut Account) -> String {
     let name = section.take("name").and_then(|item| account.text(&item));
     name.unwrap_or_default()
 }
 
-/// Several documents' part in one field.
+/// Imports the settings that combine several documents: admission plugins, the pod network and
+/// interfaces.
 pub(super) fn together(parts: Parts, has_addon: bool, account: &mut Account) {
     let Parts {
         links,

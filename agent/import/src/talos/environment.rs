@@ -1,4 +1,5 @@
-//! Environment variables: those of a proxy have a field.
+//! Imports the proxy environment variables into `machine.proxy`, and reports all other variables as
+//! skipped.
 
 use super::super::account::Account;
 use super::super::draft::at;
@@ -13,12 +14,12 @@ pub(super) fn variables(item: Option<Item>, account: &mut Account) {
             "https_proxy" => "https",
             "no_proxy" => "exceptions",
             _ => {
-                let why = "is of an environment, which programs have none of";
+                let why = "environment variables other than the proxy variables are not supported";
                 account.leave_unless(
                     Some(value),
                     &[],
                     why,
-                    "machine.proxy says where requests go",
+                    "use machine.proxy to configure an HTTP proxy",
                 );
                 continue;
             }
@@ -38,13 +39,13 @@ pub(super) fn variables(item: Option<Item>, account: &mut Account) {
                 Ok(url) if *url == text => {}
                 Ok(_) => account.note(
                     &value.origin,
-                    "has a name and a password: they are proxy of the ClusterSecrets, and not in the config",
-                    "nothing is needed",
+                    "contains a username and password, which are stored under proxy in the ClusterSecrets instead of in the config",
+                    "no action is needed",
                 ),
                 Err(_) => account.leave(
                     &value.origin,
-                    "has a name and a password that the proxy is not told",
-                    "proxy of the ClusterSecrets has one of each, for all requests",
+                    "contains a proxy username and password that cannot be imported",
+                    "set proxy in the ClusterSecrets, which has one username and password for all requests",
                 ),
             }
             let url = url.unwrap_or_else(|bare| bare);

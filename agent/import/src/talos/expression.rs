@@ -1,12 +1,13 @@
-//! Talos' expressions (CEL) that choose a disk or a card, as far as they compare with words. All conditions hold together: one
-//! that cannot be said here is never dropped where the others may mean something else without it.
+//! Converts Talos CEL expressions that select a disk or NIC. Only comparisons with literals that
+//! are joined by `&&` are supported. An unsupported condition is dropped only if the remaining
+//! conditions still select the same device.
 
 use machine_config::Fault;
 use serde_json::{Map, Value};
 
 use super::links::{ANY_CARD, Chosen};
 
-/// What disks are compared by.
+/// The CEL disk properties that have a disk selector field, as (property, field).
 const DISK: [(&str, &str); 4] = [
     ("disk.serial", "serial"),
     ("disk.wwid", "wwn"),
@@ -14,7 +15,8 @@ const DISK: [(&str, &str); 4] = [
     ("disk.dev_path", "path"),
 ];
 
-/// Of what disks of one model have alike: nobody misses it beside a model.
+/// Properties that are the same for all disks of one model. Conditions on them can be dropped if
+/// the model is specified.
 const KINDS: [&str; 9] = [
     "disk.transport",
     "disk.sub_system",
@@ -27,21 +29,23 @@ const KINDS: [&str; 9] = [
     "disk.firmware_version",
 ];
 
-/// What cards are compared by.
+/// The CEL link properties that have an interface selector field, as (property, field).
 const LINK: [(&str, &str); 3] = [
     ("mac(link.permanent_addr)", "hardwareAddress"),
     ("mac(link.hardware_addr)", "hardwareAddress"),
     ("link.driver", "driver"),
 ];
 
-/// A disk, and conditions that it fulfils anyway.
+/// The fields of a disk selector, and the redundant conditions that were dropped.
 pub(super) type Disk = (Map<String, Value>, Vec<String>);
 
-/// The fields of a disk; none where they could mean another one.
+/// Converts a CEL expression to a disk selector. Returns `None` if the result could select a
+/// different disk.
 pub(super) fn disk(text: &str) -> Option<Disk> {
     let (mut fields, mut rest) = (Map::new(), Vec::new());
     for term in terms(text)? {
-        // The system's own disk is no volume's here, and what is read alone is nobody's.
+        // These conditions always hold: volumes never use the system disk, a read-only disk or a
+        // CD-ROM.
         if matches!(term, "!system_disk" | "!disk.readonly" | "!disk.cdrom") {
             continue;
         }
@@ -73,7 +77,7 @@ pub(super) fn disk(text: &str) -> Option<Disk> {
     enough.then_some((fields, rest))
 }
 
-/// The card of an expression, and conditions that it fulfils anyway.
+/// Converts a CEL expression to a NIC selector. Also returns the conditions that were dropped.
 pub(super) fn link(text: &str) -> (Chosen, Vec<String>) {
     let (mut address, mut driver, mut rest) = (None, None, Vec::new());
     let terms = terms(text);
@@ -88,22 +92,22 @@ pub(super) fn link(text: &str) -> (Chosen, Vec<String>) {
         }
     }
     let fault = || {
-        let fault = Fault::new("is on a card that is chosen in a way that is not known here");
-        fault.hint("select the NIC by its name, by link.driver == alone, or by mac(link.permanent_addr) == with its whole address")
+        let fault = Fault::new("refers to a NIC whose selector expression is not supported");
+        fault.hint("select the NIC by name, by link.driver == alone, or by mac(link.permanent_addr) == with the full MAC address")
     };
     let chosen = match (address, driver) {
         (Some(address), driver) => {
             rest.extend(driver.map(|_| "link.driver".to_owned()));
             Ok(("hardwareAddress", address))
         }
-        // Another card may have the same one.
+        // A driver is enough only without other conditions, because several NICs may share it.
         (None, Some(driver)) if rest.is_empty() => Ok(("driver", driver)),
         _ => Err(fault()),
     };
     (chosen, rest)
 }
 
-/// Conditions that all have to hold; none where one of several is enough.
+/// Splits an expression at `&&`. Returns `None` if it contains `||`.
 fn terms(text: &str) -> Option<Vec<&str>> {
     let terms = text.split("&&").map(|term| {
         let term = term.trim();
@@ -116,7 +120,8 @@ fn terms(text: &str) -> Option<Vec<&str>> {
     (!text.contains("||")).then(|| terms.collect())
 }
 
-/// `left == "right"`, or the other way round, of what is known.
+/// Parses `property == "value"`, in either order, for one of the `known` properties. Returns the
+/// selector field and the value.
 fn word(term: &str, known: &[(&str, &'static str)]) -> Option<(&'static str, String)> {
     let (left, right) = term.split_once("==")?;
     let (left, right) = (left.trim(), right.trim());
@@ -129,7 +134,8 @@ fn word(term: &str, known: &[(&str, &'static str)]) -> Option<(&'static str, Str
     Some((field, right.to_owned()))
 }
 
-/// `glob("WD*", disk.model)`, and what begins, ends or goes on with a word.
+/// Converts `glob("WD*", disk.model)`, `startsWith`, `endsWith` or `contains` to a wildcard pattern
+/// for the model.
 fn pattern(term: &str) -> Option<(&'static str, String)> {
     let inner = |head: &str| term.strip_prefix(head)?.strip_suffix(')');
     let plain = |text: &&str| !text.contains(['*', '?', '[', '{', '\\']);
@@ -148,7 +154,8 @@ fn pattern(term: &str) -> Option<(&'static str, String)> {
     Some(("model", text))
 }
 
-/// `glob("00:1a:2b:3c:4d:5e", mac(link.permanent_addr))`, as generators write an address that has nothing to be matched.
+/// Parses a `glob` without wildcards, such as `glob("00:1a:2b:3c:4d:5e",
+/// mac(link.permanent_addr))`, which config generators emit.
 fn plain_glob(term: &str) -> Option<(&'static str, String)> {
     let (pattern, of) = term
         .strip_prefix("glob(")?
@@ -160,7 +167,7 @@ fn plain_glob(term: &str) -> Option<(&'static str, String)> {
     Some((field, pattern.to_owned()))
 }
 
-/// `disk.size > 100u * GB`.
+/// Parses a size comparison such as `disk.size > 100u * GB`.
 fn size(term: &str) -> Option<(&'static str, String)> {
     let rest = term.strip_prefix("disk.size")?.trim();
     let bound = rest.find(|c: char| !matches!(c, '<' | '>' | '='))?;
@@ -173,7 +180,7 @@ fn size(term: &str) -> Option<(&'static str, String)> {
     (whole && known && bounds).then(|| ("size", format!("{bound} {number}{}", unit.trim())))
 }
 
-/// What is between quotes.
+/// Returns the content of a non-empty string literal in single or double quotes.
 fn quoted(text: &str) -> Option<&str> {
     let marks = ['"', '\''];
     let mut found = marks

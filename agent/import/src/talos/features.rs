@@ -1,4 +1,4 @@
-//! The part `machine.features`.
+//! Imports the `machine.features` section of a Talos config.
 
 use super::super::account::Account;
 use super::super::draft::at;
@@ -21,24 +21,24 @@ pub(super) fn features(section: &mut Section, account: &mut Account) {
     account.leave_unless(
         access,
         &[],
-        "pods do not use the machine's API: its clients have certificates of people",
-        "remove it",
+        "pods cannot be given access to the machine API: client certificates are issued only to users",
+        "remove this setting",
     );
     let cache = section.take("imageCache");
     account.leave_unless(
         cache,
         &[],
-        "the programs' images are in the machine's own, and there is no cache of others",
+        "there is no image cache: the Kubernetes components are already in the OS image",
         "machine.containerd.registryMirrors",
     );
     let sorted = section.take("nodeAddressSortAlgorithm");
     account.leave_unless(
         sorted,
         &[],
-        "the node's address is that of the default route",
+        "the node's address is taken from the interface with the default route",
         "machine.nodeAddress.subnets",
     );
-    // Switches of the system itself, which change nothing for whoever uses it.
+    // These switches are internal to Talos and have no visible effect for users.
     for name in [
         "rbac",
         "stableHostname",
@@ -50,14 +50,14 @@ pub(super) fn features(section: &mut Section, account: &mut Account) {
 }
 
 pub(super) fn port(item: Option<Item>, account: &mut Account) {
-    let why = "each node's load balancer listens on 127.0.0.1:7445";
-    account.leave_unless(item, &["7445"], why, "tell those that ask it");
+    let why = "each node's API server load balancer always listens on 127.0.0.1:7445";
+    account.leave_unless(item, &["7445"], why, "point the clients of the load balancer at port 7445");
 }
 
 pub(super) fn host_dns(section: &mut Section, account: &mut Account) {
     for name in ["enabled", "forwardKubeDNSToHost", "resolveMemberNames"] {
         let item: Option<Item> = section.take(name);
-        let why = "CoreDNS runs on every node, and asks the machine's name servers";
-        account.leave_unless(item, &["false"], why, "nothing is needed");
+        let why = "there is no host DNS cache: CoreDNS runs on every node and forwards to the machine's DNS servers";
+        account.leave_unless(item, &["false"], why, "no action is needed");
     }
 }

@@ -1,10 +1,11 @@
-//! Images that Talos runs the cluster's programs of.
+//! Handles the container images that a Talos config specifies for Kubernetes components.
 
 use super::super::account::Account;
 use super::super::draft::at;
 use super::super::input::{Item, Origin};
 
-/// The tag of an image is the version of what is in it.
+/// Takes the Kubernetes version from an image's tag, unless a version is already set, and reports
+/// the image as skipped.
 pub(super) fn version(image: Option<Item>, account: &mut Account) {
     let path = at(&["cluster", "kubernetesVersion"]);
     let Some(image) = image else { return };
@@ -19,13 +20,14 @@ pub(super) fn version(image: Option<Item>, account: &mut Account) {
     program(Some(image), account);
 }
 
-/// Tells once for all of them where programs are from.
+/// Reports component images as skipped. All images produce the same finding, so that it appears
+/// only once.
 pub(super) fn program(image: Option<Item>, account: &mut Account) {
     if image.is_some_and(|image| !image.is_empty()) {
         account.leave(
-            &Origin::Nowhere("image of each program"),
-            "machines run the programs in their own image",
-            "cluster.image names a registry to take them from, as gen config --image does",
+            &Origin::Nowhere("component images"),
+            "machines run the Kubernetes components from their OS image",
+            "to pull the components from a registry, set cluster.image, as gen config --image does",
         );
     }
 }

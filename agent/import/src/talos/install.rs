@@ -1,4 +1,4 @@
-//! The part `machine.install`, and which disk is meant.
+//! Imports the `machine.install` section of a Talos config, and disk selectors.
 
 use machine_config::DiskSize;
 use serde_json::{Map, Value};
@@ -37,14 +37,14 @@ pub(super) fn install(section: &mut Section, account: &mut Account) {
                 Some(text) => account.draft.set(to.key(ours), text, item.origin),
                 None => account.leave(
                     &item.origin,
-                    "is no whole name of a disk",
-                    format!("{ours} as machinectl install shows it"),
+                    "is a wildcard pattern or an unsupported disk ID, not an exact identifier",
+                    format!("set {ours} to the value that machinectl install shows"),
                 ),
             }
         }
         for name in ["type", "busPath", "name", "modalias", "uuid"] {
-            let why = "disks are not chosen by it";
-            let instead = "serial, wwn, model or size in machine.install.disk";
+            let why = "disks cannot be selected by this property";
+            let instead = "use serial, wwn, model or size in machine.install.disk";
             account.leave_unless(section.take(name), &[], why, instead);
         }
     });
@@ -53,12 +53,12 @@ pub(super) fn install(section: &mut Section, account: &mut Account) {
             continue;
         };
         if text.starts_with('-') || text.starts_with("talos.") {
-            // Theirs take arguments of their own image away by a dash.
+            // In Talos, a leading dash removes one of its image's default kernel arguments.
             account.leave_unless(
                 Some(argument),
                 &[],
-                "is for Talos' own image",
-                "nothing is needed",
+                "this kernel argument applies only to the Talos image",
+                "no action is needed",
             )
         } else {
             let to = at(&["machine", "kernelArguments"]);
@@ -67,21 +67,22 @@ pub(super) fn install(section: &mut Section, account: &mut Account) {
     }
     wipe(section.take("wipe"), account);
     for (name, same, why) in [
-        ("image", "", "the medium brings the system"),
-        ("bootloader", "true", "the medium brings the system"),
-        ("legacyBIOSSupport", "false", "machines start by UEFI"),
-        ("grubUseUKICmdline", "true", "the medium brings the system"),
+        ("image", "", "the OS is installed from the machined installer image"),
+        ("bootloader", "true", "the boot loader is installed from the machined installer image"),
+        ("legacyBIOSSupport", "false", "machines boot only with UEFI"),
+        ("grubUseUKICmdline", "true", "the boot loader is installed from the machined installer image"),
         (
             "extensions",
             "",
-            "the image is sealed: nothing can be added",
+            "system extensions are not supported: the OS image is immutable",
         ),
     ] {
-        account.leave_unless(section.take(name), &[same], why, "remove it");
+        account.leave_unless(section.take(name), &[same], why, "remove this setting");
     }
 }
 
-/// The name that udev has for what the kernel calls so; none for a part of it, and for one that udev has not.
+/// Converts a kernel WWID to the WWN that udev reports. Returns `None` for patterns and for `t10.`
+/// IDs, which have no WWN.
 pub(super) fn wwn(wwid: &str) -> Option<String> {
     let known = !wwid.contains(['*', '?', ' ']) && !wwid.starts_with("t10.");
     known.then(|| match wwid.strip_prefix("naa.") {
@@ -91,16 +92,16 @@ pub(super) fn wwn(wwid: &str) -> Option<String> {
 }
 
 fn wipe(item: Option<Item>, account: &mut Account) {
-    let why = "a disk with data is overwritten only where its serial or wwn is said";
-    account.leave_unless(item, &["false"], why, "write one into machine.install.disk");
+    let why = "a disk that contains data is overwritten only if it is selected by serial or wwn";
+    account.leave_unless(item, &["false"], why, "set serial or wwn in machine.install.disk");
 }
 
-/// The document that came after it.
+/// Imports an `UnattendedInstallConfig`, which replaces `machine.install` in newer Talos releases.
 pub(super) fn unattended(section: &mut Section, account: &mut Account) {
     let installer = section.take("installer");
     account.section(installer, |account, section| {
-        let why = "the medium brings the system";
-        account.leave_unless(section.take("image"), &[], why, "remove it");
+        let why = "the OS is installed from the machined installer image";
+        account.leave_unless(section.take("image"), &[], why, "remove this setting");
     });
     let _ = section.take("reboot");
     let provisioning = section.take("provisioning");
@@ -116,7 +117,8 @@ pub(super) fn unattended(section: &mut Section, account: &mut Account) {
     });
 }
 
-/// Which disk `diskSelector` means, and where it says so. What cannot be said here is told.
+/// Converts a CEL `diskSelector` to selector fields, and returns them with the input value. Reports
+/// unsupported conditions as skipped.
 pub(super) fn disk(
     section: &mut Section,
     account: &mut Account,
@@ -131,15 +133,15 @@ pub(super) fn disk(
         match expression::disk(&text) {
             Some((disk, rest)) => {
                 for term in rest {
-                    let why = format!("{term} is not asked: the disk is known by the rest");
-                    account.leave(&item.origin, &why, "check that it is the right one");
+                    let why = format!("the condition {term} is ignored: the other conditions identify the disk");
+                    account.leave(&item.origin, &why, "check that they select the right disk");
                 }
                 found = Some((disk, item));
             }
             None => account.leave(
                 &item.origin,
-                "chooses a disk in a way that is not known here",
-                "its serial, wwn, model, size or path, as machinectl install shows them",
+                "this disk selector expression is not supported",
+                "select the disk by serial, wwn, model, size or path, as machinectl install shows them",
             ),
         }
     });

@@ -1,4 +1,4 @@
-//! The part `machine.kubelet`, and the document that came after it.
+//! Imports Talos's `machine.kubelet` section and the `KubeletConfig` document that replaces it.
 
 use super::super::account::Account;
 use super::super::draft::at;
@@ -24,44 +24,45 @@ pub(super) fn kubelet(section: &mut Section, account: &mut Account) {
     }
     registration(section, account);
     let folder = section.take("disableManifestsDirectory");
-    let why = "static pods are the control plane's alone";
+    let why = "static pods are used only for the control plane";
     account.leave_unless(
         folder,
         &["true"],
         why,
-        "a DaemonSet in cluster.extraManifests",
+        "use a DaemonSet in cluster.extraManifests instead",
     );
     account.leave_unless(
         section.take("extraMounts"),
         &[],
-        "kubelet sees all of the machine: folders below /var need no mount",
-        "remove it",
+        "kubelet runs on the host, so directories under /var need no extra mount",
+        "remove this setting",
     );
     account.leave_unless(
         section.take("credentialProviderConfig"),
         &[],
-        "the image has no programs that know registries' passwords",
-        "registries of the ClusterSecrets has them",
+        "the OS image contains no kubelet credential provider plugins",
+        "put registry credentials under registries in the ClusterSecrets",
     );
 }
 
-/// How the node comes into the cluster.
+/// Reports Talos's node registration options as skipped, unless they are off.
 pub(super) fn registration(section: &mut Section, account: &mut Account) {
     account.leave_unless(
         section.take("registerWithFQDN"),
         &["false"],
-        "a node is called as its machine",
-        "--hostname with the whole name",
+        "the node name is always the machine's hostname",
+        "pass --hostname with the fully qualified name",
     );
     account.leave_unless(
         section.take("skipNodeRegistration"),
         &["false"],
-        "every kubelet here has a node",
-        "remove it",
+        "kubelet always registers its node",
+        "remove this setting",
     );
 }
 
-/// Subnets of which the node's address is; those behind a `!` take some out of them.
+/// Imports `validSubnets`, which select the node's address. Exclusions, which start with `!`, are
+/// skipped.
 pub(super) fn node_ip(item: Option<Item>, account: &mut Account) {
     account.section(item, |account, section| {
         let to = at(&["machine", "nodeAddress", "subnets"]);
@@ -70,8 +71,8 @@ pub(super) fn node_ip(item: Option<Item>, account: &mut Account) {
                 continue;
             };
             if text.starts_with('!') {
-                let why = format!("{text} takes addresses out, which nothing does here");
-                let instead = "machine.kubelet.nodeIP names the node's address itself";
+                let why = format!("{text} excludes a subnet, which is not supported");
+                let instead = "set the node's address directly with machine.kubelet.nodeIP";
                 account.leave(&entry.origin, &why, instead);
             } else {
                 account.draft.add(to.clone(), text.into(), entry.origin);

@@ -1,4 +1,5 @@
-//! Documents about Kubernetes.
+//! Imports Talos's Kubernetes documents: cluster, node, KubePrism, audit, authentication,
+//! authorization and admission.
 
 use machine_config::KubernetesVersion;
 use machine_config::syntax::{Body, Key, Node};
@@ -9,11 +10,11 @@ use super::super::input::{Item, Section};
 use super::documents::Parts;
 use super::{cluster, features, kubelet, machine, programs, text_of};
 
-/// The mark of a control plane machine, which keeps pods away as a taint.
+/// The key of the control plane role label, and of the taint that keeps pods off control planes.
 pub(super) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
-/// Another, for load balancers.
+/// The label that excludes a node from external load balancers.
 pub(super) const NO_LOAD_BALANCER: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Labels that the agent gives control plane machines by itself.
+/// The labels that the agent sets on control planes automatically.
 const OWN_LABELS: [&str; 2] = [CONTROL_PLANE, NO_LOAD_BALANCER];
 
 pub(super) fn cluster(section: &mut Section, _: &mut Parts, account: &mut Account) {
@@ -37,8 +38,8 @@ pub(super) fn node(section: &mut Section, _: &mut Parts, account: &mut Account) 
     {
         account.note(
             &written.origin,
-            &format!("lacks {NO_LOAD_BALANCER}, which control planes get here: cloud load balancers and MetalLB skip them"),
-            "set ignoreExcludeLB in the values of MetalLB's chart",
+            &format!("lacks the label {NO_LOAD_BALANCER}, but control planes always get it, so cloud load balancers and MetalLB exclude them"),
+            "for MetalLB, set ignoreExcludeLB in the Helm chart's values",
         );
     }
     machine::texts(written.map(own), &labels, account);
@@ -50,7 +51,7 @@ pub(super) fn node(section: &mut Section, _: &mut Parts, account: &mut Account) 
     if controls {
         let taints = taints.map(|taints| without(taints, &[CONTROL_PLANE]));
         machine::taints(taints, account);
-        // Whoever says nothing of the node leaves it as it is.
+        // A document with neither taints nor labels keeps the default control plane taint.
         if let Some(origin) = origin.filter(|_| !tainted) {
             let path = at(&["cluster", "allowSchedulingOnControlPlanes"]);
             account.draft.set(path, true, origin);
@@ -60,7 +61,7 @@ pub(super) fn node(section: &mut Section, _: &mut Parts, account: &mut Account) 
     }
 }
 
-/// The mapping without some keys.
+/// Removes the given keys from a mapping.
 fn without(mut item: Item, keys: &[&str]) -> Item {
     if let Body::Map(entries) = &mut item.node.body {
         let other = |key: &Key| !keys.contains(&key.text.as_deref().unwrap_or_default());
@@ -76,8 +77,8 @@ pub(super) fn load_balancer(section: &mut Section, _: &mut Parts, account: &mut 
     }
     features::port(section.take("port"), account);
     let name = section.take("tlsServerName");
-    let why = "kubelet asks for the API server by the endpoint's name";
-    account.leave_unless(name, &[], why, "remove it");
+    let why = "kubelet always verifies the API server by the control plane endpoint's name";
+    account.leave_unless(name, &[], why, "remove this setting");
 }
 
 pub(super) fn audit_policy(section: &mut Section, _: &mut Parts, account: &mut Account) {
@@ -89,7 +90,7 @@ pub(super) fn audit_policy(section: &mut Section, _: &mut Parts, account: &mut A
     }
 }
 
-/// Talos writes the configuration without saying what kind it is.
+/// Imports the authentication config, and adds the `apiVersion` and `kind` that Talos omits.
 pub(super) fn authentication(section: &mut Section, _: &mut Parts, account: &mut Account) {
     let Some(item) = section.take("configuration") else {
         return;
@@ -108,16 +109,16 @@ pub(super) fn authentication(section: &mut Section, _: &mut Parts, account: &mut
     account.draft.try_set(to, head + &text, item.origin);
 }
 
-/// `Node` and `RBAC` are there anyway.
+/// Reports authorizers as skipped, except for `Node` and `RBAC`, which are enabled by default.
 pub(super) fn authorizer(section: &mut Section, _: &mut Parts, account: &mut Account) {
     let _ = section.take("name");
     let instead = "cluster.apiServer.authorizationConfiguration";
-    let why = "Node and RBAC decide unless that is said otherwise";
+    let why = "the API server uses only the Node and RBAC authorizers by default";
     account.leave_unless(section.take("type"), &["Node", "RBAC"], why, instead);
     account.leave_unless(section.take("webhook"), &[], why, instead);
 }
 
-/// Settings of plugins, which the API server reads as one file.
+/// Combines the admission plugin configs into one `AdmissionConfiguration` for the API server.
 pub(super) fn admission(plugins: Vec<Item>, account: &mut Account) {
     let Some(first) = plugins.first() else {
         return;

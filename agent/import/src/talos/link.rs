@@ -1,4 +1,4 @@
-//! What all interfaces have alike, in Talos' older spelling and in the newer one.
+//! Imports the settings of one network interface, in both the older and the newer Talos format.
 
 use machine_config::Fault;
 use serde_json::{Map, Value, json};
@@ -7,7 +7,7 @@ use super::super::account::Account;
 use super::super::input::{Item, Section};
 use super::links::{ANY_CARD, Chosen, Link, Links};
 
-/// Settings of a bond that the system knows better, and what they are here.
+/// Talos bond options that cannot be configured, with the value that machines always use.
 const BOND: [(&str, &str); 28] = [
     ("miimon", "100"),
     ("updelay", "0"),
@@ -44,7 +44,7 @@ pub(super) fn texts(item: Option<Item>, account: &mut Account) -> Vec<String> {
     entries.iter().filter_map(|one| account.text(one)).collect()
 }
 
-/// Addresses, routes and the like.
+/// Imports the settings that all interface types have: addresses, MTU and routes.
 pub(super) fn shared(section: &mut Section, link: &mut Link, account: &mut Account) {
     let mut addresses = Vec::new();
     for entry in account.entries(section.take("addresses")) {
@@ -54,12 +54,12 @@ pub(super) fn shared(section: &mut Section, link: &mut Link, account: &mut Accou
         }
         account.section(Some(entry), |account, section| {
             address(section.take("address"), &mut addresses, account);
-            let why = "addresses have no metric here";
+            let why = "a route metric cannot be set on an address";
             account.leave_unless(
                 section.take("routePriority"),
                 &["1024"],
                 why,
-                "write a route with one",
+                "add a route with the metric instead",
             );
         });
     }
@@ -81,38 +81,38 @@ pub(super) fn shared(section: &mut Section, link: &mut Link, account: &mut Accou
     if !routes.is_empty() {
         fields.insert("routes".to_owned(), routes.into());
     }
-    let down = "interfaces that are here are up";
+    let down = "configured interfaces are always brought up";
     account.leave_unless(
         section.take("up"),
         &["true"],
         down,
-        "leave the interface out",
+        "remove the interface from the config",
     );
-    let kernels = "is as the kernel has it";
-    account.leave_unless(section.take("multicast"), &["true"], kernels, "remove it");
+    let kernels = "the multicast setting always keeps the kernel's default";
+    account.leave_unless(section.take("multicast"), &["true"], kernels, "remove this setting");
 }
 
-/// One that is there already, as after a patch that was applied twice, is taken once.
+/// Adds an address to `all`. A duplicate, such as from a patch that was applied twice, is skipped.
 fn address(item: Option<Item>, all: &mut Vec<String>, account: &mut Account) {
     let Some(item) = item else { return };
     let Some(text) = account.text(&item) else {
         return;
     };
     if all.contains(&text) {
-        account.leave(&item.origin, "is written twice", "remove one of them")
+        account.leave(&item.origin, "this address is listed twice", "remove one of the duplicates")
     } else {
         all.push(text)
     }
 }
 
-/// None for 0 too, by which Talos means nothing.
+/// Parses a positive integer. Returns `None` for 0, which means unset in Talos.
 pub(super) fn number(item: Option<Item>, account: &mut Account) -> Option<u32> {
     let item = item?;
     let text = account.text(&item)?;
     match text.parse::<u32>() {
         Ok(number) => Some(number).filter(|number| *number > 0),
         Err(_) => {
-            account.refuse(&item.origin, Fault::new("is no whole number"));
+            account.refuse(&item.origin, Fault::new("must be a non-negative integer"));
             None
         }
     }
@@ -150,15 +150,15 @@ fn route(section: &mut Section, account: &mut Account) -> Map<String, Value> {
         account.leave_unless(
             section.take(name),
             &["0"],
-            "routes have none here",
-            "remove it",
+            "a source address or MTU cannot be set on a route",
+            "remove this setting",
         );
     }
     route
 }
 
-/// Which card a selector means. All that it says holds together: what cannot be said here is left alone where the rest means one
-/// card.
+/// Converts a Talos `deviceSelector`, whose conditions must all match. An unsupported condition is
+/// skipped only if the others identify a single NIC.
 pub(super) fn chosen(section: &mut Section, account: &mut Account) -> Chosen {
     let mut text = |name| {
         section
@@ -171,7 +171,7 @@ pub(super) fn chosen(section: &mut Section, account: &mut Account) -> Chosen {
     let physical = section
         .take("physical")
         .is_some_and(|item| item.text() != Some("false"));
-    // Any card on a bus is one that is there.
+    // A wildcard bus path matches every physical NIC.
     let any = |path: &str| matches!(path, "*" | "0*" | "0000:*");
     let (any, bus) = match bus {
         Some((path, _)) if any(&path) => (true, None),
@@ -195,19 +195,19 @@ pub(super) fn chosen(section: &mut Section, account: &mut Account) -> Chosen {
             (("name", ANY_CARD.to_owned()), Vec::new())
         }
         _ => {
-            let fault = Fault::new("chooses a card in a way that is not known here");
-            let hint = "write interface: with the card's name, or its whole hardwareAddr";
+            let fault = Fault::new("this NIC selector is not supported");
+            let hint = "select the NIC by name with interface:, or by its full hardwareAddr";
             return Err(fault.hint(hint));
         }
     };
     for item in rest {
-        let why = format!("is not needed: {} says which card", chosen.0);
-        account.leave(&item.origin, &why, "check that it is the right one");
+        let why = format!("is ignored, because {} already identifies the NIC", chosen.0);
+        account.leave(&item.origin, &why, "check that the right NIC is selected");
     }
     Ok(chosen)
 }
 
-/// The cards of a bond or bridge.
+/// Converts interface names to the member selectors of a bond or bridge.
 fn members(names: Vec<String>) -> Vec<Value> {
     let names = names.into_iter();
     names.map(|name| json!({ "name": name })).collect()
@@ -240,12 +240,12 @@ pub(super) fn bond(section: &mut Section, link: &mut Link, account: &mut Account
         }
     }
     for (name, same) in BOND {
-        let why = "bonds keep the system's settings";
-        account.leave_unless(section.take(name), &[same], why, "remove it");
+        let why = "this bond option cannot be configured";
+        account.leave_unless(section.take(name), &[same], why, "remove this setting");
     }
-    let why = "bonds keep the system's settings";
+    let why = "this bond option cannot be configured";
     for name in ["peerNotifyDelay", "peerNotifDelay"] {
-        account.leave_unless(section.take(name), &["0"], why, "remove it");
+        account.leave_unless(section.take(name), &["0"], why, "remove this setting");
     }
     link.fields.insert("bond".to_owned(), bond.into());
 }
@@ -260,13 +260,14 @@ pub(super) fn bridge(section: &mut Section, link: &mut Link, account: &mut Accou
         account.section(part, |account, section| {
             let old = section.take("vlanFiltering");
             let flag = section.take(field).or(old);
-            let why = "bridges keep the kernel's settings";
-            account.leave_unless(flag, &["false"], why, "remove it");
+            let why = "STP and VLAN filtering cannot be enabled on bridges";
+            account.leave_unless(flag, &["false"], why, "remove this setting");
         });
     }
 }
 
-/// How DHCP is asked, once for each part of the input that says something of it.
+/// Enables DHCP on the interface, with the given route metric and IPv6 setting. Called for each
+/// part of the input that configures DHCP.
 pub(super) fn options(link: &mut Link, metric: Option<u32>, ipv6: bool) {
     link.fields.insert("dhcp".to_owned(), true.into());
     let mut options = Map::new();
@@ -281,7 +282,8 @@ pub(super) fn options(link: &mut Link, metric: Option<u32>, ipv6: bool) {
     }
 }
 
-/// An address that control planes hold by turns, and whom Talos tells of it.
+/// Imports an interface's `vip`. Talos's cloud provider integrations for the virtual IP are
+/// skipped.
 pub(super) fn virtual_ip(item: Option<Item>, links: &mut Links, account: &mut Account) {
     account.section(item, |account, section| {
         if let Some(ip) = section.take("ip")
@@ -290,8 +292,8 @@ pub(super) fn virtual_ip(item: Option<Item>, links: &mut Links, account: &mut Ac
             links.virtual_ip(text, ip.origin);
         }
         for name in ["equinixMetal", "hcloud"] {
-            let why = "no provider is told of the address";
-            account.leave_unless(section.take(name), &[], why, "remove it");
+            let why = "the virtual IP is not registered with any cloud provider";
+            account.leave_unless(section.take(name), &[], why, "remove this setting");
         }
     });
 }

@@ -1,4 +1,5 @@
-//! The machine's interfaces in the making: several parts of the input speak of one.
+//! Collects the machine's network interfaces. Several parts of a Talos config can configure the
+//! same interface.
 
 use std::net::IpAddr;
 
@@ -11,10 +12,11 @@ use super::super::draft::{Fate, at};
 use super::super::input::Origin;
 use super::rules::{self, Rule};
 
-/// How a card is chosen here: the field and its value, or why that cannot be said.
+/// A NIC selector as (config field, value), or the reason why the Talos selector cannot be
+/// converted.
 pub(super) type Chosen = Result<(&'static str, String), Fault>;
 
-/// Fields without which an interface still works.
+/// Interface fields that are dropped if invalid, because the interface works without them.
 const LESS: &[&str] = &[
     "mtu",
     "dhcpOptions",
@@ -22,17 +24,17 @@ const LESS: &[&str] = &[
     "bond.transmitHashPolicy",
 ];
 
-/// How the kernel and udev call every card for a cable.
+/// The name pattern that matches all Ethernet NICs, with both kernel and udev names.
 pub(super) const ANY_CARD: &str = "e*";
 
-/// What makes an interface of others, and the field that has them.
+/// The config fields of virtual interfaces that have a list of member interfaces.
 const MADE: [&str; 3] = ["bond", "bridge", "vrf"];
 
-/// One interface.
+/// The config fields of one network interface, as collected so far.
 pub(super) struct Link {
     pub(super) fields: Map<String, Value>,
     pub(super) origin: Origin,
-    /// Why nobody knows which card is meant.
+    /// The error if the interface's NIC selector cannot be converted.
     pub(super) unclear: Option<Fault>,
 }
 
@@ -45,11 +47,11 @@ impl Link {
         }
     }
 
-    /// Notes which card is meant.
+    /// Sets the interface's NIC selector, or records why it cannot be converted.
     pub(super) fn choose(&mut self, chosen: Chosen) {
         match chosen {
             Ok((field, text)) => {
-                // It comes first, as a person writes it.
+                // Put the selector first, as in a hand-written config.
                 self.fields.shift_insert(0, field.to_owned(), text.into());
             }
             Err(fault) => self.unclear = Some(fault),
@@ -60,7 +62,7 @@ impl Link {
         self.fields.contains_key("vlan") || MADE.iter().any(|made| self.fields.contains_key(*made))
     }
 
-    /// What others name it by.
+    /// Returns the name or MAC address by which other interfaces refer to this interface.
     fn called(&self) -> Option<&str> {
         let name = self.fields.get("name");
         name.or(self.fields.get("hardwareAddress"))?.as_str()
@@ -74,20 +76,22 @@ impl Link {
         self.fields.contains_key("addresses") || self.fields.contains_key("routes")
     }
 
-    /// The texts of a list, or of a field of its entries.
+    /// Returns the strings in the list `list`. If an entry is a mapping, returns the string in its
+    /// `field`.
     pub(super) fn texts<'l>(&'l self, list: &str, field: &'l str) -> impl Iterator<Item = &'l str> {
         let entries = self.fields.get(list).and_then(Value::as_array);
         let entries = entries.into_iter().flatten();
         entries.filter_map(move |entry| entry.get(field).unwrap_or(entry).as_str())
     }
 
-    /// Whether more than its own networks is reached through it.
+    /// Whether the interface has a default route or uses DHCP.
     fn leads(&self) -> bool {
         let mut to = self.texts("routes", "to");
         self.asks() || to.any(|to| to.ends_with("/0"))
     }
 
-    /// Whether only its neighbours on the cable know it: nobody reaches the machine there.
+    /// Whether the interface has only link-local addresses and no gateway, so that the machine is
+    /// not managed through it.
     fn is_between_neighbours(&self) -> bool {
         let local = |text: &str| match text.parse::<IpNet>().map(|net| net.addr()) {
             Ok(IpAddr::V4(ip)) => ip.is_link_local(),
@@ -99,7 +103,8 @@ impl Link {
         fixed && !leads && self.texts("addresses", "").all(local) && !self.asks()
     }
 
-    /// Gateways in none of its networks are on the link all the same, as with rented machines.
+    /// Sets `onLink` on routes whose gateway is outside the interface's subnets, as is common with
+    /// hosting providers.
     fn gateways(&mut self) {
         let parsed = |text: &str| text.parse::<IpNet>().ok();
         let mut near: Vec<IpNet> = self.texts("addresses", "").filter_map(parsed).collect();
@@ -124,19 +129,20 @@ impl Link {
     }
 }
 
-/// All of them, with what they are called.
+/// All network interfaces of the input, with their aliases, virtual IPs and routing rules.
 #[derive(Default)]
 pub(super) struct Links {
     links: Vec<Link>,
     aliases: Vec<(String, Chosen)>,
     virtual_ips: Vec<(String, Origin)>,
     rules: Vec<Rule>,
-    /// Said by documents of their own: a card that none names is left alone then.
+    /// Whether the input uses separate link documents. Talos then leaves NICs that no document
+    /// names unconfigured.
     apart: bool,
 }
 
 impl Links {
-    /// The interface of a name.
+    /// Returns the interface with this name, and creates it if necessary.
     pub(super) fn named(&mut self, name: &str, origin: &Origin) -> &mut Link {
         self.apart = true;
         let known = |link: &Link| link.fields.get("name").and_then(Value::as_str) == Some(name);
@@ -154,22 +160,23 @@ impl Links {
         self.links.push(link);
     }
 
-    /// Another name for a card.
+    /// Registers an alias for a NIC.
     pub(super) fn alias(&mut self, name: String, chosen: Chosen) {
         self.aliases.push((name, chosen));
     }
 
-    /// Which routing table is asked.
+    /// Registers a policy routing rule.
     pub(super) fn rule(&mut self, rule: Rule) {
         self.rules.push(rule);
     }
 
-    /// An address that control planes hold by turns.
+    /// Registers a virtual IP of the control planes.
     pub(super) fn virtual_ip(&mut self, address: String, origin: Origin) {
         self.virtual_ips.push((address, origin));
     }
 
-    /// Puts them into the draft. One with addresses of its own is never left: the machine would not be reached.
+    /// Adds the interfaces to the draft. An invalid interface with static addresses fails the
+    /// import, because skipping it could make the machine unreachable.
     pub(super) fn finish(mut self, account: &mut Account) {
         self.resolve();
         self.carriers();
@@ -177,8 +184,8 @@ impl Links {
         self.links.retain(|link| {
             let own = link.called() == Some("lo");
             if own {
-                let why = "lo is the machine's own, and has its addresses";
-                account.leave(&link.origin, why, "an address of a card");
+                let why = "the loopback interface lo cannot be configured";
+                account.leave(&link.origin, why, "put the address on a NIC instead");
             }
             !own
         });
@@ -198,27 +205,28 @@ impl Links {
         if any && links.is_empty() {
             account.note(
                 &Origin::Nowhere("machine.network.interfaces"),
-                "none of the input's is here: the machine asks DHCP on every card",
-                "write one with the card's name or hardwareAddress for another",
+                "no interface could be imported, so the machine uses DHCP on every NIC",
+                "to change this, add an interface with the NIC's name or hardwareAddress",
             );
         }
         if !self.apart && !links.is_empty() && !links.iter().any(Link::leads) {
             let cards = Origin::Nowhere("machine.network.interfaces");
-            let what = "none leads outside: cards that no entry names ask DHCP, as with Talos";
-            account.note(&cards, what, "write dhcp or routes where they belong");
+            let what = "no interface has a default route, so all unlisted NICs use DHCP, as in Talos";
+            account.note(&cards, what, "to change this, set dhcp or routes on the intended interface");
             let mut rest = Link::new(cards);
             rest.choose(Ok(("name", ANY_CARD.to_owned())));
             rest.fields.insert("dhcp".to_owned(), true.into());
             links.push(rest);
         }
-        // Whoever means every card has those that nobody names.
+        // Wildcard entries go last, so that they match only the NICs that no other entry names.
         links.sort_by_key(|link| link.called().is_some_and(|name| name.contains('*')));
         links.iter_mut().for_each(Link::gateways);
         rules::place(self.rules, &mut links, account);
         let to = at(&["machine", "network", "interfaces"]);
         let carrying = carrying(links.iter().filter(|one| one.has_addresses() || one.asks()));
         for link in links {
-            // A VLAN without an address, as for pods' own networks, is nothing that others need.
+            // A VLAN without an address, such as one for a secondary pod network, can be skipped
+            // safely.
             let asks = link.is_made() && link.asks();
             let carries = link
                 .called()
@@ -234,7 +242,7 @@ impl Links {
         addresses(self.virtual_ips, account);
     }
 
-    /// Puts cards where their aliases are.
+    /// Replaces NIC aliases with the selectors that they stand for.
     fn resolve(&mut self) {
         let aliases = std::mem::take(&mut self.aliases);
         let find = |name: &Value| {
@@ -245,10 +253,10 @@ impl Links {
             chosen.or_else(|| {
                 let (alias, _) = counted()?;
                 let fault = Fault::new(format!(
-                    "is one of the cards {alias}, which are counted by their addresses"
+                    "uses the numbered alias {alias}, whose order depends on the NICs' MAC addresses"
                 ));
                 Some(Err(fault.hint(
-                    "write its own name, or an alias of mac(link.permanent_addr) ==",
+                    "use the NIC's own name, or an alias that matches mac(link.permanent_addr) ==",
                 )))
             })
         };
@@ -281,7 +289,7 @@ impl Links {
         }
     }
 
-    /// What carries a VLAN has an entry, also where nothing is said of it.
+    /// Adds an entry for each VLAN's parent interface if the input has none.
     fn carriers(&mut self) {
         let mut index = 0;
         while let Some(link) = self.links.get(index) {
@@ -318,7 +326,7 @@ impl Links {
         }
     }
 
-    /// Cards of a bond or bridge have no entry of their own.
+    /// Removes the entries of NICs that are members of a bond or bridge.
     fn members(&mut self, account: &mut Account) {
         let made = self.links.iter().flat_map(|link| {
             let made = ["bond", "bridge"].into_iter();
@@ -332,8 +340,8 @@ impl Links {
             if member && link.fields.len() > 1 {
                 account.leave(
                     &link.origin,
-                    "is of a card that belongs to a bond or bridge",
-                    "say it of that one",
+                    "configures a NIC that is a member of a bond or bridge",
+                    "move the settings to the bond or bridge",
                 );
             }
             !member
@@ -341,7 +349,7 @@ impl Links {
     }
 }
 
-/// Whether a name is one of those that `net%d` makes.
+/// Whether `name` is an instance of a numbered alias such as `net%d`.
 fn is_counted(alias: &str, name: &str) -> bool {
     let number = || {
         let (before, after) = alias.split_once("%d")?;
@@ -352,23 +360,25 @@ fn is_counted(alias: &str, name: &str) -> bool {
     })
 }
 
-/// What VLANs are on.
+/// Returns the parent interfaces of the VLANs in `links`.
 fn carrying<'l>(links: impl Iterator<Item = &'l Link>) -> Vec<String> {
     let below = |link: &Link| Some(link.fields.get("vlan")?["link"].as_str()?.to_owned());
     links.filter_map(below).collect()
 }
 
-/// A VLAN is made on one card.
+/// Returns the error for a VLAN whose parent is selected by driver. A VLAN needs exactly one parent
+/// NIC.
 pub(super) fn by_driver() -> Fault {
-    Fault::new("is on a card that is chosen by its driver")
-        .hint("name that card by interface or hardwareAddr")
+    Fault::new("the VLAN's parent NIC is selected by driver, which may match several NICs")
+        .hint("select the parent NIC by interface or hardwareAddr")
 }
 
-/// One address, or one of each family: that where the endpoint leads comes first.
+/// Imports at most one virtual IP per IP family. The address that the control plane endpoint points
+/// to becomes the primary one.
 fn addresses(mut all: Vec<(String, Origin)>, account: &mut Account) {
     let endpoint = account.endpoint.as_ref();
     let endpoint = endpoint.and_then(|(text, _)| text.parse::<Endpoint>().ok());
-    // The machine may know the name by a line of its own.
+    // The endpoint's hostname may be resolved by an entry in `machine.network.hosts`.
     let hosts = account.draft.values(&["machine", "network", "hosts"]);
     let lines: Vec<Value> = hosts.cloned().collect();
     let leads = |text: &str| {
@@ -394,8 +404,8 @@ fn addresses(mut all: Vec<(String, Origin)>, account: &mut Account) {
         } else if text != first {
             account.leave(
                 &origin,
-                "is a further address, and control planes hold one of each family",
-                "announce services by a load balancer of the cluster",
+                "is an additional virtual IP, but control planes hold only one per IP family",
+                "expose Services with an in-cluster load balancer instead",
             );
         }
     }

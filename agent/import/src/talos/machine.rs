@@ -1,4 +1,4 @@
-//! The part `machine`.
+//! Imports the `machine` section of a Talos config.
 
 use machine_config::syntax::Node;
 use machine_config::{Fault, Role};
@@ -11,7 +11,8 @@ use super::super::input::{Item, Origin, Section};
 use super::links::Links;
 use super::{environment, features, install, kubelet, network, registries};
 
-/// The first word of the names of modules that Talos' system extensions provide, and the image lacks.
+/// Name prefixes of kernel modules that come from Talos system extensions and are not in the OS
+/// image.
 const EXTENSION_MODULES: [&str; 11] = [
     "amdgpu",
     "apex",
@@ -26,14 +27,15 @@ const EXTENSION_MODULES: [&str; 11] = [
     "zfs",
 ];
 
-pub(super) const KEYS: &str = "is of the other cluster, and this one has keys of its own";
+pub(super) const KEYS: &str = "contains secrets of the Talos cluster; the new cluster has its own keys";
 
-/// Tells once for all of them that they stay where they are.
+/// Reports Talos keys and tokens as skipped. They all produce the same finding, so that it appears
+/// only once.
 pub(super) fn keys(item: Option<Item>, account: &mut Account) {
     if item.is_some_and(|item| !item.is_empty()) {
         let all = Origin::Nowhere("keys and tokens");
-        let why = "are of the other cluster, and this one has its own";
-        account.leave(&all, why, "nothing is needed");
+        let why = "belong to the Talos cluster; the new cluster has its own keys and tokens";
+        account.leave(&all, why, "no action is needed");
     }
 }
 
@@ -90,48 +92,48 @@ pub(super) fn machine(item: Option<Item>, words: &Words, links: &mut Links, acco
     });
 }
 
-/// What has no field here, with the reason.
+/// Reports the `machine` fields that have no equivalent as skipped.
 fn others(section: &mut Section, account: &mut Account) {
     for (name, why, instead) in [
         (
             "baseRuntimeSpecOverrides",
-            "is in no file of its own here",
-            "machine.containerd.extraConfig may name a base_runtime_spec below /var",
+            "overrides of the base OCI runtime spec are not supported",
+            "set base_runtime_spec in machine.containerd.extraConfig to a file under /var",
         ),
         (
             "controlPlane",
-            "controller manager and scheduler run on every control plane",
-            "remove it",
+            "the controller manager and the scheduler always run on every control plane",
+            "remove this setting",
         ),
         (
             "disks",
-            "disks are named by what they are",
-            "machine.volumes with the disk's serial",
+            "extra disks are selected by their properties, not by device name",
+            "use machine.volumes with the disk's serial",
         ),
         (
             "logging",
-            "they are sent in another format here",
+            "logs are forwarded as syslog, not in Talos's format",
             "machine.syslog",
         ),
         (
             "pods",
-            "static pods are the control plane's alone",
-            "a DaemonSet in cluster.extraManifests",
+            "static pods are used only for the control plane",
+            "use a DaemonSet in cluster.extraManifests instead",
         ),
         (
             "seccompProfiles",
-            "profiles are not brought by a config",
-            "a pod can write them below /var/lib/kubelet/seccomp",
+            "seccomp profiles cannot be set in a machine config",
+            "use a pod that writes the profiles to /var/lib/kubelet/seccomp",
         ),
         (
             "sysfs",
-            "is not set here",
-            "a pod with the right to it can, or machine.udevRules for a device",
+            "sysfs values cannot be set in a machine config",
+            "use a privileged pod, or machine.udevRules for a device",
         ),
         (
             "systemDiskEncryption",
-            "disks are not encrypted here",
-            "remove it",
+            "disk encryption is not supported",
+            "remove this setting",
         ),
     ] {
         account.leave_unless(section.take(name), &[], why, instead);
@@ -153,7 +155,7 @@ fn role(item: Option<Item>, words: &Words, account: &mut Account) {
         "controlplane" | "init" => Role::ControlPlane,
         "worker" | "join" => Role::Worker,
         _ => {
-            let fault = Fault::new("is no type of a machine").hint("write controlplane or worker");
+            let fault = Fault::new("is not a valid Talos machine type").hint("use controlplane or worker");
             return account.refuse(&item.origin, fault);
         }
     };
@@ -170,21 +172,22 @@ fn time(section: &mut Section, account: &mut Account) {
 }
 
 pub(super) fn clock(item: Option<Item>, same: &str, account: &mut Account) {
-    let why = "the clock is always kept: certificates and etcd need it";
+    let why = "time sync cannot be disabled: certificates and etcd need a correct clock";
     account.leave_unless(
         item,
         &[same],
         why,
-        "machine.network.timeServers names servers that can be reached",
+        "list reachable NTP servers in machine.network.timeServers",
     );
 }
 
 pub(super) fn boot_timeout(item: Option<Item>, account: &mut Account) {
-    let why = "a boot does not wait for the time";
-    account.leave_unless(item, &["0s", "0"], why, "nothing is needed");
+    let why = "booting does not wait for time sync";
+    account.leave_unless(item, &["0s", "0"], why, "no action is needed");
 }
 
-/// Names and texts that are anybody's.
+/// Copies a mapping of arbitrary keys to strings, such as sysctls or labels, to the config path
+/// `to`.
 pub(super) fn texts(item: Option<Item>, to: &[&str], account: &mut Account) {
     let Some(item) = item else { return };
     for (key, value) in account.fields(item) {
@@ -194,7 +197,7 @@ pub(super) fn texts(item: Option<Item>, to: &[&str], account: &mut Account) {
     }
 }
 
-/// `key: value:Effect`, `key: :Effect` or `key: Effect`.
+/// Imports taints written as `key: value:Effect`, `key: :Effect` or `key: Effect`.
 pub(super) fn taints(item: Option<Item>, account: &mut Account) {
     let Some(item) = item else { return };
     for (key, taint) in account.fields(item) {
@@ -219,11 +222,11 @@ pub(super) fn kernel_module(section: &mut Section, account: &mut Account) {
     {
         let of_extension = |family: &&str| text.split(['_', '-']).next() == Some(*family);
         if EXTENSION_MODULES.iter().any(of_extension) {
-            let why = format!("{text} is not among the image's kernel modules");
+            let why = format!("the kernel module {text} is not in the OS image");
             return account.leave(
                 &name.origin,
                 &why,
-                "workloads that need this driver cannot run here",
+                "workloads that need this driver cannot run on the imported machine",
             );
         }
         let words = parameters.iter().filter_map(|one| account.text(one));
@@ -238,7 +241,7 @@ pub(super) fn kernel_module(section: &mut Section, account: &mut Account) {
 pub(super) fn udev_rules(section: &mut Section, account: &mut Account) {
     for rule in account.entries(section.take("rules")) {
         let text = account.text(&rule).unwrap_or_default();
-        // Rules of a file come as one text, with its comments.
+        // One entry may contain a whole rules file, including comments.
         let lines = text.replace("\\\n", " ");
         let lines = lines.lines().map(str::trim);
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -248,7 +251,7 @@ pub(super) fn udev_rules(section: &mut Section, account: &mut Account) {
     }
 }
 
-/// Each by what it is for.
+/// Imports CA certificates from `machine.files`, and reports all other files as skipped.
 fn files(item: Option<Item>, account: &mut Account) {
     for entry in account.entries(item) {
         let text = |name| {
@@ -272,23 +275,23 @@ fn files(item: Option<Item>, account: &mut Account) {
 }
 
 pub(super) fn file(path: &str) -> (&'static str, &'static str) {
-    const SYSTEM: &str = "the system's files are no one's to write";
+    const SYSTEM: &str = "a machine config cannot write system files";
     match path {
         path if path.starts_with("/etc/cri/conf.d") => (
-            "is of containerd's configuration",
-            "write its fields into machine.containerd.extraConfig",
+            "containerd config files are not imported",
+            "move the settings to machine.containerd.extraConfig",
         ),
         path if path.contains("iscsi") => (SYSTEM, "machine.iscsi"),
         path if path.starts_with("/etc/ssl") || path.contains("ca-certificates") => {
             (SYSTEM, "machine.trustedCAs")
         }
         path if path.starts_with("/var/") => (
-            "files below /var are pods' to write",
-            "a DaemonSet in cluster.extraManifests",
+            "a machine config cannot write files under /var, but pods can",
+            "write the file with a DaemonSet in cluster.extraManifests",
         ),
         _ => (
             SYSTEM,
-            "files of API server, controller manager and scheduler have fields: cluster.apiServer.files",
+            "for a file of the API server, controller manager or scheduler, use its files field, such as cluster.apiServer.files",
         ),
     }
 }

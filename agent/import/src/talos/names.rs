@@ -1,10 +1,11 @@
-//! What the machine is called.
+//! Imports the machine's hostname from a Talos config.
 
 use super::super::account::Account;
 use super::super::draft::at;
 use super::super::input::Item;
 
-/// The first part of a full name is the node's; the rest is a domain.
+/// Imports the first label of a fully qualified name as the hostname, because Talos uses that label
+/// as the node name.
 pub(super) fn hostname(item: Option<Item>, account: &mut Account) {
     let Some(item) = item else { return };
     let Some(text) = account.text(&item) else {
@@ -15,9 +16,9 @@ pub(super) fn hostname(item: Option<Item>, account: &mut Account) {
         return;
     }
     if !domain.is_empty() {
-        let what = format!("the machine is called {name}, as its node was");
+        let what = format!("the hostname is imported as {name}, which was the Talos node name");
         let hint =
-            format!("machine.network.searchDomains: [{domain}] for short names of that domain");
+            format!("to resolve short names in that domain, set machine.network.searchDomains: [{domain}]");
         account.note(&item.origin, &what, hint);
     }
     let path = at(&["machine", "hostname"]);

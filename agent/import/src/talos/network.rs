@@ -1,4 +1,4 @@
-//! The part `machine.network`.
+//! Imports the `machine.network` section of a Talos config.
 
 use serde_json::{Map, Value, json};
 
@@ -16,7 +16,7 @@ pub(super) fn network(item: Option<Item>, links: &mut Links, account: &mut Accou
         for name in ["nameservers", "searchDomains"] {
             account.carry_list(section.take(name), &to.key(name));
         }
-        // Nobody's name makes one here.
+        // Machines never derive a search domain from the hostname.
         let _ = section.take("disableSearchDomain");
         for entry in account.entries(section.take("extraHostEntries")) {
             let origin = entry.origin.clone();
@@ -35,8 +35,8 @@ pub(super) fn network(item: Option<Item>, links: &mut Links, account: &mut Accou
         account.leave_unless(
             section.take("kubespan"),
             &[],
-            "there is no network of its own between machines",
-            "a pod network that encrypts, as Cilium's or Calico's with WireGuard",
+            "KubeSpan is not supported: there is no encrypted mesh between machines",
+            "use a pod network with encryption, such as Cilium or Calico with WireGuard",
         );
     });
 }
@@ -65,16 +65,16 @@ fn interface(item: Item, links: &mut Links, account: &mut Account) {
             link::bridge(section, &mut link, account);
         });
         let port = section.take("bridgePort");
-        account.leave_unless(port, &[], "is said by the bridge here", "list it in the bridge's interfaces");
+        account.leave_unless(port, &[], "bridge membership is configured on the bridge, not on the port", "add this NIC to the bridge's interfaces");
         vlans = account.entries(section.take("vlans"));
         for (name, why, instead) in [
             (
                 "ignore",
-                "is left alone where another interface is here; without any, DHCP is asked on every card",
-                "name the others",
+                "an unlisted NIC is ignored only if another interface is configured; otherwise every NIC uses DHCP",
+                "list the interfaces that should be used",
             ),
-            ("dummy", "there are no interfaces without a card here", "a pod can make one"),
-            ("wireguard", "there is no WireGuard here", "a pod of the cluster can bring it"),
+            ("dummy", "dummy interfaces are not supported", "create the interface from a pod"),
+            ("wireguard", "WireGuard interfaces are not supported", "set up WireGuard from a pod"),
         ] {
             let item = section.take(name);
             none |= item.as_ref().is_some_and(|item| !item.is_empty() && item.text() != Some("false"));
@@ -84,7 +84,7 @@ fn interface(item: Item, links: &mut Links, account: &mut Account) {
     if none {
         return;
     }
-    // By what others name it.
+    // The name or MAC address by which VLANs refer to this interface.
     let chosen = link
         .fields
         .get("name")
@@ -101,7 +101,8 @@ fn interface(item: Item, links: &mut Links, account: &mut Account) {
     }
 }
 
-/// What cards and VLANs have alike.
+/// Imports the settings that NICs and VLANs have in common: addresses, routes, DHCP and the virtual
+/// IP.
 fn addressed(section: &mut Section, link: &mut Link, links: &mut Links, account: &mut Account) {
     link::shared(section, link, account);
     let dhcp = section.take("dhcp").and_then(|item| account.flag(&item));
@@ -112,10 +113,10 @@ fn addressed(section: &mut Section, link: &mut Link, links: &mut Links, account:
         if let Some(item) = section.take("ipv6") {
             ipv6 = account.flag(&item) != Some(false);
         }
-        let why = "DHCP asks for IPv4 wherever it asks";
-        account.leave_unless(section.take("ipv4"), &["true"], why, "remove it");
-        let why = "the machine makes its own DUID";
-        account.leave_unless(section.take("duidv6"), &[], why, "remove it");
+        let why = "IPv4 cannot be turned off on an interface that uses DHCP";
+        account.leave_unless(section.take("ipv4"), &["true"], why, "remove this setting");
+        let why = "the machine generates its own DHCPv6 DUID";
+        account.leave_unless(section.take("duidv6"), &[], why, "remove this setting");
     });
     if dhcp == Some(true) {
         link::options(link, metric, ipv6);
@@ -129,7 +130,7 @@ fn vlan(item: Item, below: Option<&Value>, links: &mut Links, account: &mut Acco
         let id = number(section.take("vlanId"), account).unwrap_or_default();
         let text = id.to_string();
         let below = below.cloned().unwrap_or_default();
-        // The kernel's names have 15 letters.
+        // Linux interface names have at most 15 characters.
         let card = below
             .as_str()
             .filter(|name| !name.contains(':') && name.len() + text.len() < 15);

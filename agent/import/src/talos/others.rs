@@ -1,24 +1,25 @@
-//! Documents without a counterpart, and what says something of the kind.
+//! Talos document kinds that have no equivalent in a `MachineConfig`, each with the reason and an
+//! alternative.
 
 use super::super::account::Account;
 use super::super::input::Item;
 use super::machine::KEYS;
 
-const NO_LINK: &str = "there are no such interfaces here";
-const BY_POD: &str = "a pod of the cluster can make one";
-const KUBELET: &str = "is kubelet's to say";
+const NO_LINK: &str = "this interface type is not supported";
+const BY_POD: &str = "create the interface from a pod";
+const KUBELET: &str = "these resource settings are configured through kubelet instead";
 
-/// Kinds, why they are left, and what to do instead.
+/// The unsupported documents, as (kinds, reason, alternative).
 const OTHERS: [(&[&str], &str, &str); 35] = [
     (
         &["BGPInstanceConfig"],
-        "machines speak no BGP",
-        "the pod network or MetalLB can, as Cilium's and Calico's",
+        "machines do not support BGP",
+        "use BGP from MetalLB, or from a pod network such as Cilium or Calico",
     ),
     (
         &["ContainerConfig"],
-        "machines run no containers but the cluster's",
-        "a DaemonSet in cluster.extraManifests",
+        "machines do not run containers outside Kubernetes",
+        "use a DaemonSet in cluster.extraManifests instead",
     ),
     (
         &[
@@ -26,13 +27,13 @@ const OTHERS: [(&[&str], &str, &str); 35] = [
             "LVMVolumeGroupConfig",
             "RAIDArrayConfig",
         ],
-        "disks are used one by one",
-        "machine.volumes for each, or a storage of the cluster that joins them",
+        "LVM and RAID are not supported",
+        "add each disk to machine.volumes, or use cluster storage that pools disks",
     ),
     (
         &["SysfsConfig"],
-        "is not set here",
-        "a pod with the right to it can, or machine.udevRules for a device",
+        "sysfs values cannot be set in a machine config",
+        "use a privileged pod, or machine.udevRules for a device",
     ),
     (
         &[
@@ -44,92 +45,92 @@ const OTHERS: [(&[&str], &str, &str); 35] = [
             "KubeServiceAccountConfig",
         ],
         KEYS,
-        "nothing is needed",
+        "no action is needed",
     ),
     (
         &["DiscoveryServiceConfig", "DiscoveryStaticEndpointsConfig"],
-        "machines find each other by the endpoint",
-        "cluster.controlPlanes lists addresses that are known",
+        "there is no discovery service: machines find each other through the control plane endpoint",
+        "list known control plane addresses in cluster.controlPlanes",
     ),
     (
         &["VolumeConfig"],
-        "the system's partitions are as the image makes them, and not encrypted",
-        "machine.volumes for further disks",
+        "the system partitions are fixed by the OS image and are not encrypted",
+        "use machine.volumes for additional disks",
     ),
     (
         &["RawVolumeConfig"],
-        "a disk without a file system is left to who finds it",
-        "leave it empty for Ceph and the like",
+        "raw volumes are not managed: an unconfigured disk is left untouched",
+        "leave the disk empty for Ceph or similar storage",
     ),
     (
         &["ExistingVolumeConfig"],
-        "a disk that has data is mounted where a partition has the volume's name",
+        "a disk with existing data is mounted only if its partition has the volume's name",
         "machine.volumes",
     ),
     (
         &["ExternalVolumeConfig"],
-        "volumes from outside are pods' to mount",
-        "a PersistentVolume; machine.iscsi for iSCSI",
+        "external volumes are mounted by pods, not by the machine",
+        "use a PersistentVolume; for iSCSI, also set machine.iscsi",
     ),
     (
         &["ZswapConfig"],
-        "swap is not compressed in memory first",
+        "zswap is not supported",
         "machine.swap",
     ),
     (
         &["FilesystemTrimConfig", "FilesystemScrubConfig"],
-        "file systems are not cleaned up by the machine",
-        "nothing is needed",
+        "file system trim and scrub cannot be configured",
+        "no action is needed",
     ),
     (
         &["DiskSMARTConfig", "DiskHealthMonitoringConfig"],
-        "the machine does not ask disks for their health",
-        "smartctl-exporter as a DaemonSet",
+        "machines do not monitor disk health (SMART)",
+        "run smartctl-exporter as a DaemonSet",
     ),
     (
         &["KmsgLogConfig"],
-        "the kernel's log is sent with all others, and in another format",
+        "kernel logs are forwarded with all other logs, in syslog format",
         "machine.syslog",
     ),
     (
         &["EventSinkConfig"],
-        "events are sent to whoever asks",
-        "machinectl events",
+        "events are not pushed to a sink; clients read them from the machine API",
+        "use machinectl events",
     ),
     (
         &["EthernetConfig"],
-        "cards keep the settings of their driver",
-        "a pod with the right to it can run ethtool",
+        "Ethernet settings cannot be configured: NICs keep their driver's defaults",
+        "run ethtool from a privileged pod",
     ),
     (
         &["PCIDriverRebindConfig"],
-        "devices keep their driver",
-        "machine.kernelModules: [vfio-pci ids=VENDOR:DEVICE]",
+        "rebinding PCI devices to another driver is not supported",
+        "for VFIO, set machine.kernelModules: [vfio-pci ids=VENDOR:DEVICE]",
     ),
     (
         &["ExtensionServiceConfig"],
-        "the image is sealed: nothing can be added",
-        "a DaemonSet in cluster.extraManifests",
+        "system extensions are not supported: the OS image is immutable",
+        "use a DaemonSet in cluster.extraManifests instead",
     ),
     (
         &["OOMConfig"],
         KUBELET,
-        "evictionHard and systemReserved in machine.kubelet.extraConfig",
+        "set evictionHard and systemReserved in machine.kubelet.extraConfig",
     ),
     (
         &["CPUPartitionConfig"],
         KUBELET,
-        "cpuManagerPolicy and reservedSystemCPUs in machine.kubelet.extraConfig, isolcpus= in machine.kernelArguments",
+        "set cpuManagerPolicy and reservedSystemCPUs in machine.kubelet.extraConfig, and isolcpus= in machine.kernelArguments",
     ),
     (
         &["WorkloadResourceConfig"],
         KUBELET,
-        "systemReserved and kubeReserved in machine.kubelet.extraConfig",
+        "set systemReserved and kubeReserved in machine.kubelet.extraConfig",
     ),
     (
         &["KubeCredentialProviderConfig"],
-        "the image has no programs that know registries' passwords",
-        "registries of the ClusterSecrets has them",
+        "the OS image contains no kubelet credential provider plugins",
+        "put registry credentials under registries in the ClusterSecrets",
     ),
     (
         &[
@@ -137,8 +138,8 @@ const OTHERS: [(&[&str], &str, &str); 35] = [
             "KubeSpanConfig",
             "KubeSpanEndpointsConfig",
         ],
-        "there is no network of its own between machines",
-        "a pod network that encrypts, as Cilium's or Calico's with WireGuard",
+        "WireGuard and KubeSpan are not supported: there is no encrypted mesh between machines",
+        "use a pod network with encryption, such as Cilium or Calico with WireGuard",
     ),
     (
         &[
@@ -151,26 +152,26 @@ const OTHERS: [(&[&str], &str, &str); 35] = [
         NO_LINK,
         BY_POD,
     ),
-    (&["WifiConfig"], NO_LINK, "a card with a cable"),
+    (&["WifiConfig"], NO_LINK, "use a wired NIC"),
     (
         &["HCloudVIPConfig"],
-        "no provider is told of the address",
-        "cluster.virtualIP where machines share a link, else the provider's load balancer",
+        "the virtual IP is not registered with any cloud provider",
+        "use cluster.virtualIP if the machines share a layer 2 network, or else the provider's load balancer",
     ),
     (
         &["BlackholeRouteConfig"],
-        "routes lead somewhere here",
-        "a network policy of the cluster keeps packets back",
+        "blackhole routes are not supported",
+        "block the traffic with a Kubernetes NetworkPolicy",
     ),
     (
         &["HTTPProbeConfig", "TCPProbeConfig"],
-        "the machine asks nobody whether its network works",
-        "machinectl health",
+        "custom network probes are not supported",
+        "check the machine with machinectl health",
     ),
     (
         &["SideroLinkConfig"],
-        "machines are reached by the machine API alone",
-        "machinectl context add",
+        "SideroLink is not supported: machines are reached only through the machine API",
+        "connect to the machine with machinectl context add",
     ),
     (
         &[
@@ -178,37 +179,37 @@ const OTHERS: [(&[&str], &str, &str); 35] = [
             "CRIBaseRuntimeSpecConfig",
             "BaseRuntimeSpecConfig",
         ],
-        "is of containerd's configuration",
-        "write its fields into machine.containerd.extraConfig",
+        "containerd config customizations are not imported",
+        "move the settings to machine.containerd.extraConfig",
     ),
     (
         &["SeccompProfileConfig"],
-        "profiles are not brought by a config",
-        "a pod can write them below /var/lib/kubelet/seccomp",
+        "seccomp profiles cannot be set in a machine config",
+        "use a pod that writes the profiles to /var/lib/kubelet/seccomp",
     ),
     (
         &["ImageCacheConfig"],
-        "the programs' images are in the machine's own, and there is no cache of others",
+        "there is no image cache: the Kubernetes components are already in the OS image",
         "machine.containerd.registryMirrors",
     ),
     (
         &["ImageVerificationConfig"],
-        "signatures of pods' images are not asked for",
-        "an admission controller of the cluster can",
+        "machines do not verify the signatures of container images",
+        "verify image signatures with an admission controller",
     ),
     (
         &["KubeTalosAPIAccessConfig"],
-        "pods do not use the machine's API: its clients have certificates of people",
-        "remove it",
+        "pods cannot be given access to the machine API: client certificates are issued only to users",
+        "remove this document",
     ),
     (
         &["KubeStaticPodConfig"],
-        "static pods are the control plane's alone",
-        "a DaemonSet in cluster.extraManifests",
+        "static pods are used only for the control plane",
+        "use a DaemonSet in cluster.extraManifests instead",
     ),
 ];
 
-/// Tells of a document that nothing here is made of.
+/// Reports a Talos document as skipped because its kind is unsupported or unknown.
 pub(super) fn without_counterpart(kind: &str, item: &Item, account: &mut Account) {
     let rows = OTHERS.iter().map(|(kinds, why, instead)| {
         let kind = kinds.iter().find(|known| **known == kind);
@@ -218,8 +219,8 @@ pub(super) fn without_counterpart(kind: &str, item: &Item, account: &mut Account
         Some((kind, why, instead)) => account.leave(&item.of(kind).origin, why, instead),
         None => account.leave(
             &item.origin,
-            &format!("{kind} is not known here"),
-            "docs/operations/coming-from.md lists settings and what they are called here",
+            &format!("unknown Talos document kind {kind}"),
+            "see docs/operations/coming-from.md for the equivalents of Talos settings",
         ),
     }
 }

@@ -1,5 +1,5 @@
-//! What several documents say of one thing, put together by the rules of `talosctl machineconfig patch`: mappings are merged, lists
-//! grow, and `$patch: delete` takes away.
+//! Applies Talos config patches by the rules of `talosctl machineconfig patch`: mappings are
+//! merged, lists are appended to, and `$patch: delete` removes a value.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,10 +9,11 @@ use machine_config::syntax::{Body, Key, Node, Path, Place, Step, quote};
 use super::super::account::Account;
 use super::super::input::Origin;
 
-/// The key of a mapping that says what is to be done with it, and is no part of it.
+/// The mapping key that holds a patch directive. It is not part of the patched data.
 const DIRECTIVE: &str = "$patch";
 
-/// Fields that are replaced as a whole, of a kind of document or of the config itself.
+/// Fields that a patch replaces instead of merging, as (document kind, field). An empty kind means
+/// the main config.
 const REPLACED: [(&str, &str); 9] = [
     ("", "auditPolicy"),
     ("", "podSubnets"),
@@ -25,35 +26,38 @@ const REPLACED: [(&str, &str); 9] = [
     ("NetworkRuleConfig", "ports"),
 ];
 
-/// Lists whose entries are merged with the one that they are about, and by what they are known.
+/// Lists whose entries are merged by key, as (list field, identifying fields).
 const KEYED: [(&str, &[&str]); 3] = [
     ("interfaces", &["interface", "deviceSelector"]),
     ("vlans", &["vlanId"]),
     ("admissionControl", &["name"]),
 ];
 
-/// Lines of each file begin behind a multiple of this, so that a place says which file it is in. No file is as long.
+/// Each file's line numbers are offset by a multiple of this value, so that a position still
+/// identifies its file after merging. No file has this many lines.
 const FILE: usize = 1 << 40;
 
-/// Marks every place of a document as one of the file with this number, from 1.
+/// Encodes the file number, counted from 1, in all line numbers of a document.
 pub(super) fn mark(node: &mut Node, file: usize) {
     node.lower(file * FILE);
 }
 
-/// The number of the file that a line is in, 0 for one that nobody marked, and the line there.
+/// Splits an encoded line number into the file number and the real line. The file number is 0 if
+/// none was encoded.
 pub(crate) fn unmarked(line: usize) -> (usize, usize) {
     (line / FILE, line % FILE)
 }
 
-/// What a patch takes away that nothing before it had: it is in what Talos generates.
+/// A patch's deletion of a value that is not in the input. It refers to a default that Talos
+/// generates.
 pub(super) struct Gone {
-    /// Of which kind of document; none for the config itself.
+    /// The document kind. Empty for the main config.
     pub(super) kind: String,
     pub(super) path: Path,
     pub(super) origin: Origin,
 }
 
-/// Puts documents of one kind together.
+/// Merges patches into documents of one kind.
 pub(super) struct Patcher<'a> {
     pub(super) kind: &'a str,
     pub(super) origin: &'a Origin,
@@ -62,7 +66,7 @@ pub(super) struct Patcher<'a> {
 }
 
 impl Patcher<'_> {
-    /// The document after a patch; none where it is taken away.
+    /// Applies `patch` to `base`. Returns `None` if the patch deletes the document.
     pub(super) fn document(&mut self, base: Option<Node>, patch: Node) -> Option<Node> {
         self.merged(base, patch, &Path::root())
     }
@@ -98,7 +102,7 @@ impl Patcher<'_> {
                 };
                 Some(self.list(old, entries, place, path))
             }
-            // Nothing and an empty text say nothing.
+            // Null or an empty string in a patch keeps the base value.
             Body::Scalar { ref text, .. }
                 if base.is_some() && (patch.is_nothing() || text.is_empty()) =>
             {
@@ -129,7 +133,8 @@ impl Patcher<'_> {
         let known: HashMap<String, usize> = known.collect();
         let mut own: Vec<_> = old.into_iter().map(Some).collect();
         let said = !entries.is_empty();
-        // An argument has the values of whoever speaks last.
+        // In `extraArgs`, the last patch replaces an argument's values instead of appending to
+        // them.
         let arguments = is_last(path, "extraArgs");
         for (key, value) in entries {
             let name = key.text.as_deref().unwrap_or_default();
@@ -145,7 +150,7 @@ impl Patcher<'_> {
             }
         }
         let own: Vec<_> = own.into_iter().flatten().collect();
-        // What says nothing but what is to go says nothing of what is to be.
+        // A new mapping that contains only deletions must not create an empty mapping.
         let silent = own.is_empty() && said && is_new;
         (!silent).then(|| node(place, Body::Map(own)))
     }
@@ -185,11 +190,11 @@ impl Patcher<'_> {
         node(place, Body::List(old))
     }
 
-    /// Takes out the entry that has the same first field.
+    /// Deletes the list entry whose first field matches that of `entry`.
     fn without(&mut self, old: &mut Vec<Node>, entry: &Node, at: &Path) {
         let Some((key, value)) = entry_of(entry) else {
-            let fault = Fault::new("does not say which entry is to go");
-            let hint = "write a field beside $patch: delete by which it is known";
+            let fault = Fault::new("the patch does not identify the list entry to delete");
+            let hint = "add a field that identifies the entry next to $patch: delete";
             return self.refuse(at, entry.place, fault.hint(hint));
         };
         let same = |one: &Node| alike(one.get(key), Some(value));
@@ -199,7 +204,7 @@ impl Patcher<'_> {
         }
     }
 
-    /// What is to be done with a mapping, and the rest of it.
+    /// Removes the `$patch` key from a mapping. Returns the other entries and the directive.
     fn directed(
         &mut self,
         mut entries: Vec<(Key, Node)>,
@@ -215,8 +220,8 @@ impl Patcher<'_> {
             "replace" => Some(Directive::Replace),
             "merge" => None,
             other => {
-                let fault = Fault::new(format!("{} is nothing that a patch does", quote(other)));
-                let hint = "delete takes away, replace puts this in the place of what was there";
+                let fault = Fault::new(format!("unknown $patch directive {}", quote(other)));
+                let hint = "use delete to remove the value, or replace to overwrite it";
                 self.refuse(&path.key(DIRECTIVE), key.place, fault.hint(hint));
                 None
             }
@@ -249,12 +254,12 @@ enum Directive {
     Replace,
 }
 
-/// What a mapping says of itself.
+/// Returns the value of a mapping's `$patch` key.
 fn directive(node: &Node) -> Option<&str> {
     node.get(DIRECTIVE)?.text()
 }
 
-/// Whether anything in it says what is to be done with it.
+/// Whether the node has a `$patch` key at any depth.
 fn is_directed(node: &Node) -> bool {
     match &node.body {
         Body::Map(entries) => {
@@ -266,7 +271,7 @@ fn is_directed(node: &Node) -> bool {
     }
 }
 
-/// The first field beside the directive.
+/// Returns the first field of a mapping other than `$patch`.
 fn entry_of(entry: &Node) -> Option<(&str, &Node)> {
     let Body::Map(fields) = &entry.body else {
         return None;
@@ -277,7 +282,7 @@ fn entry_of(entry: &Node) -> Option<(&str, &Node)> {
     fields.find(|(key, _)| *key != DIRECTIVE)
 }
 
-/// Whether both are there and say the same.
+/// Whether both nodes are present and have equal content.
 fn alike(one: Option<&Node>, other: Option<&Node>) -> bool {
     let (Some(one), Some(other)) = (one, other) else {
         return false;

@@ -1,4 +1,5 @@
-//! The control plane's programs and the cluster's own, in Talos' older spelling and in the newer one.
+//! Imports the settings of the control plane components, etcd, kube-proxy and CoreDNS, in both the
+//! older and the newer Talos format.
 
 use machine_config::Program;
 use machine_config::syntax::{Path, Writer};
@@ -48,17 +49,17 @@ pub(super) fn api_server(section: &mut Section, account: &mut Account) {
     account.leave_unless(
         config,
         &[],
-        "is a list of Talos' own",
+        "Talos's own authorizer list format is not imported",
         "cluster.apiServer.authorizationConfiguration",
     );
     let policies = section.take("disablePodSecurityPolicy");
-    account.leave_unless(policies, &["true"], "such policies are gone", "remove it");
+    account.leave_unless(policies, &["true"], "PodSecurityPolicy has been removed from Kubernetes", "remove this setting");
     let probes = section.take("startupProbes");
-    let instead = "cluster.apiServer.timeoutForControlPlane says how long it may take";
+    let instead = "set cluster.apiServer.timeoutForControlPlane to change the allowed startup time";
     account.leave_unless(
         probes,
         &["true"],
-        "pods are always watched while they start",
+        "control plane pods always have startup probes",
         instead,
     );
     super::cluster::api_port(section.take("apiPort"), account);
@@ -73,7 +74,7 @@ pub(super) fn scheduler(section: &mut Section, account: &mut Account) {
     let to = at(&["cluster", "scheduler"]);
     common(section, Program::Scheduler, &to, account);
     let config = section.take("config").filter(|config| !config.is_empty());
-    // The newer spelling leaves out what kind of document it is.
+    // The newer Talos format omits `apiVersion` and `kind`.
     let whole = config
         .as_ref()
         .is_none_or(|config| config.node.get("kind").is_some());
@@ -103,7 +104,7 @@ pub(super) fn etcd(section: &mut Section, account: &mut Account) {
         account.leave_unless(
             section.take(name),
             &[],
-            "etcd is at the node's own address",
+            "etcd always uses the node's own address",
             instead,
         );
     }
@@ -114,11 +115,11 @@ pub(super) fn kube_proxy(section: &mut Section, account: &mut Account) {
     let to = at(&["cluster", "proxy"]);
     off(section, to.clone(), account);
     account.carry(section.take("mode"), to.key("mode"));
-    let instead = "cluster.proxy.extraConfig has its fields";
+    let instead = "set the equivalent fields in cluster.proxy.extraConfig";
     account.leave_unless(
         section.take("extraArgs"),
         &[],
-        "kube-proxy is told by its configuration",
+        "kube-proxy is configured by its config file, not by arguments",
         instead,
     );
     proxy::configuration(section.take("config"), account);
@@ -130,25 +131,26 @@ pub(super) fn core_dns(section: &mut Section, account: &mut Account) {
     off(section, at(&["cluster", "dns"]), account);
 }
 
-/// What the control plane's programs have alike.
+/// Imports the settings that the API server, controller manager and scheduler have in common.
 fn common(section: &mut Section, program: Program, to: &Path, account: &mut Account) {
     version(section.take("image"), account);
     args::component(section, program, &[], to, account);
     account.leave_unless(
         section.take("env"),
         &[],
-        "programs have no environment",
-        "machine.proxy for a proxy",
+        "environment variables for individual components are not supported",
+        "use machine.proxy to configure an HTTP proxy",
     );
     resources(section, account);
 }
 
 fn resources(section: &mut Section, account: &mut Account) {
-    let why = "programs ask for what kubeadm's ask for";
-    account.leave_unless(section.take("resources"), &[], why, "remove it");
+    let why = "resource requests cannot be configured; components use kubeadm's defaults";
+    account.leave_unless(section.take("resources"), &[], why, "remove this setting");
 }
 
-/// `disabled: true`, and `enabled: false` of the newer spelling.
+/// Disables an add-on if the input has `disabled: true`, or `enabled: false` in the newer Talos
+/// format.
 fn off(section: &mut Section, to: Path, account: &mut Account) {
     for (name, word) in [("disabled", true), ("enabled", false)] {
         if let Some(item) = section.take(name)
@@ -167,7 +169,7 @@ fn text(item: Option<Item>, to: Path, account: &mut Account) {
     }
 }
 
-/// Plugins and their settings, which the API server reads as one file.
+/// Starts an `AdmissionConfiguration` document, to which the caller adds the plugins.
 pub(super) fn admission() -> Writer {
     let mut out = Writer::empty();
     out.value(0, "apiVersion", &Value::from("apiserver.config.k8s.io/v1"));

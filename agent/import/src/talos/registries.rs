@@ -1,4 +1,4 @@
-//! The part `machine.registries`, and the documents that came after it.
+//! Imports Talos's `machine.registries` section and the registry documents that replace it.
 
 use data_encoding::BASE64;
 use machine_config::syntax::Path;
@@ -9,7 +9,7 @@ use super::super::credentials;
 use super::super::draft::at;
 use super::super::input::{Origin, Section};
 
-const SECRET: &str = "belongs into registries of the ClusterSecrets";
+const SECRET: &str = "these registry credentials cannot be imported; they belong under registries in the ClusterSecrets";
 
 pub(super) fn registries(section: &mut Section, account: &mut Account) {
     if let Some(mirrors) = section.take("mirrors") {
@@ -36,7 +36,8 @@ fn containerd(part: &str, host: &str) -> Path {
     at(&["machine", "containerd", part]).key(host)
 }
 
-/// Endpoints are URLs, or have one.
+/// Imports the mirror of one registry. Each endpoint is either a URL or a mapping with a `url`
+/// field.
 pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
     let mirror = containerd("registryMirrors", host);
     let to = mirror.key("endpoints");
@@ -68,7 +69,7 @@ pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
             account.draft.set(flag, true, origin.clone());
         } else if below && whole {
             let what =
-                "gets /v2 appended, because overridePath applies to all endpoints of a mirror here";
+                "gets /v2 appended, because overridePath can only be set for all endpoints of a mirror";
             account.note(
                 &origin,
                 what,
@@ -80,12 +81,13 @@ pub(super) fn mirror(host: &str, section: &mut Section, account: &mut Account) {
     account.leave_unless(
         section.take("skipFallback"),
         &["false"],
-        "the registry itself is asked last",
-        "name a proxy or a firewall that keeps machines from it",
+        "containerd always falls back to the upstream registry after the mirrors",
+        "block access to the upstream registry with a proxy or firewall",
     );
 }
 
-/// Whether a URL's path is that of the registry's API.
+/// Takes `overridePath`, and returns whether the URL's path is the complete path of the registry
+/// API.
 fn is_whole(section: &mut Section, account: &mut Account) -> bool {
     let item = section.take("overridePath");
     item.is_some_and(|item| account.flag(&item) == Some(true))
@@ -136,7 +138,7 @@ pub(super) fn tls(host: &str, section: &mut Section, account: &mut Account) {
     }
 }
 
-/// Who machines are to a registry.
+/// Imports the username and password for one registry.
 pub(super) fn auth(host: &str, section: &mut Section, account: &mut Account) {
     let names = ["username", "password", "auth", "identityToken"];
     let mut origin = None;
@@ -152,15 +154,16 @@ pub(super) fn auth(host: &str, section: &mut Section, account: &mut Account) {
     placed(known, &origin, account);
 }
 
-/// Tells where it went, or has to be written.
+/// Reports that the credentials were moved to the cluster secrets, or that the user must add them
+/// there.
 fn placed(known: bool, origin: &Origin, account: &mut Account) {
     if known {
         account.note(
             origin,
-            "is in registries of the ClusterSecrets, and not in the config",
-            "nothing is needed",
+            "these credentials are stored under registries in the ClusterSecrets instead of in the config",
+            "no action is needed",
         )
     } else {
-        account.leave(origin, SECRET, "write username and password there")
+        account.leave(origin, SECRET, "add the username and password to the ClusterSecrets")
     }
 }

@@ -1,4 +1,5 @@
-//! Which routing table is asked for which packets: a document of its own in Talos, and a field of an interface here.
+//! Imports policy routing rules. Talos has a document for each rule, but a `MachineConfig` lists
+//! rules under an interface.
 
 use ipnet::IpNet;
 use serde_json::{Map, Value};
@@ -9,18 +10,18 @@ use super::documents::Parts;
 use super::link::number;
 use super::links::Link;
 
-/// The kernel's own tables, by name and number.
+/// The kernel's built-in routing tables, by name and number.
 const KERNELS: [&str; 8] = [
     "unspec", "0", "default", "253", "main", "254", "local", "255",
 ];
 
-/// One rule, until it is known whose it is.
+/// A routing rule that has not been assigned to an interface yet.
 pub(super) struct Rule {
     fields: Map<String, Value>,
     origin: Origin,
 }
 
-const INSTEAD: &str = "routingRules in machine.network.interfaces has from, to, table and priority";
+const INSTEAD: &str = "routingRules in machine.network.interfaces supports from, to, table and priority";
 
 pub(super) fn read(section: &mut Section, parts: &mut Parts, account: &mut Account) {
     let Some(name) = section.take("name") else {
@@ -52,10 +53,10 @@ pub(super) fn read(section: &mut Section, parts: &mut Parts, account: &mut Accou
         .and_then(|table| table.text())
         .is_none_or(|text| KERNELS.contains(&text));
     let why = match left {
-        Some(name) => format!("is a rule by {name}, which none here is"),
-        None if fields.is_empty() => "is a rule for every packet, which none here is".to_owned(),
+        Some(name) => format!("routing rules that use {name} are not supported"),
+        None if fields.is_empty() => "routing rules without a source or destination are not supported".to_owned(),
         None if kernels => {
-            "asks one of the kernel's own tables, which no rule here does".to_owned()
+            "routing rules that use one of the kernel's built-in tables are not supported".to_owned()
         }
         None => {
             let numbers = [("table", table), ("priority", Some(name))];
@@ -69,7 +70,8 @@ pub(super) fn read(section: &mut Section, parts: &mut Parts, account: &mut Accou
     account.leave(&origin, &why, INSTEAD);
 }
 
-/// Puts each to the interface that has routes in its table, or the addresses that it is about.
+/// Assigns each rule to the interface that has routes in the rule's table. Falls back to an
+/// interface with a matching source address, then to the first one with static addressing.
 pub(super) fn place(rules: Vec<Rule>, links: &mut [Link], account: &mut Account) {
     for Rule { fields, origin } in rules {
         let routed = |link: &Link| {
@@ -97,7 +99,7 @@ pub(super) fn place(rules: Vec<Rule>, links: &mut [Link], account: &mut Account)
             }
             None => account.leave(
                 &origin,
-                "is a rule without an interface of its own",
+                "no interface with static addresses or routes can hold this routing rule",
                 INSTEAD,
             ),
         }

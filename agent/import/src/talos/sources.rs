@@ -1,4 +1,4 @@
-//! The documents of all files, each thing in one: a config, and patches of it.
+//! Reads all Talos input files, and merges each document with its patches.
 
 use std::collections::HashMap;
 
@@ -12,10 +12,11 @@ use super::super::{Finding, Imported, Refused, Source};
 use super::documents::Documents;
 use super::patches::{self, Gone, Patcher};
 
-/// What a document is about: its kind, none for the config itself, and its name.
+/// Identifies a Talos document as (kind, name). Both are empty for the main config.
 type Identity = (String, String);
 
-/// The config itself, the documents beside it, and what is to go of what Talos generates.
+/// Returns the patched main config, the other documents, and the deletions that refer to Talos
+/// defaults.
 pub(super) fn sorted(
     sources: &[Source],
     account: &mut Account,
@@ -31,7 +32,7 @@ pub(super) fn sorted(
         }
         files.push(items);
     }
-    // A patch may be named before what it is for.
+    // Move the complete config to the front, because a patch may be listed before it.
     let whole = |items: &Vec<Item>| items.iter().any(|item| is_whole(&item.node));
     if let Some(index) = files.iter().position(whole) {
         files[..=index].rotate_right(1);
@@ -52,7 +53,7 @@ pub(super) fn sorted(
             && is_whole(&before.node)
             && is_whole(&item.node)
         {
-            let fault = Fault::new("is a second one").hint("a run imports one machine");
+            let fault = Fault::new("the input has a second complete machine config").hint("import one machine at a time");
             account.refuse(&item.origin, fault);
         }
         let origin = before
@@ -77,18 +78,19 @@ pub(super) fn sorted(
         }
     }
     if config.is_none() && account.problems.is_empty() {
-        let fault = Fault::new("no Talos machine config is there");
+        let fault = Fault::new("the input contains no Talos machine config");
         account.refuse(
             &Origin::Nowhere(""),
             fault.hint(
-                "name the one with machine: and cluster: too; patches of it may be beside it",
+                "also pass the file that has machine: and cluster:, together with any patches",
             ),
         );
     }
     (config, documents, gone)
 }
 
-/// What a document is about; none where it is not Talos'.
+/// Returns the document's kind and name. Records an error and returns `None` if it is not a Talos
+/// document.
 fn identity(item: &Item, account: &mut Account) -> Option<Identity> {
     let text = |key| item.node.get(key).and_then(Node::text);
     let has = |key| item.node.get(key).is_some();
@@ -105,19 +107,19 @@ fn identity(item: &Item, account: &mut Account) -> Option<Identity> {
     }
     let fault = match version {
         Some(machine_config::syntax::API_VERSION) => own(),
-        _ if is_json_patch(&item.node) => Fault::new("is a JSON patch, which is not read").hint(
-            "talosctl machineconfig patch CONFIG --patch @FILE makes one config of both; or write it as a part of a config",
+        _ if is_json_patch(&item.node) => Fault::new("is a JSON patch, which cannot be imported").hint(
+            "apply it first with talosctl machineconfig patch CONFIG --patch @FILE, or rewrite it as a strategic merge patch",
         ),
         _ => foreign_files::of(&item.node).unwrap_or_else(|| {
-            let fault = Fault::new("is no Talos machine config");
-            fault.hint("one with machine: and cluster:")
+            let fault = Fault::new("is not a Talos machine config");
+            fault.hint("pass a file that has machine: and cluster:")
         }),
     };
     account.refuse(&item.origin, fault);
     None
 }
 
-/// Whether a document is all that a machine needs, and no patch.
+/// Whether a document is a complete machine config instead of a patch.
 fn is_whole(node: &Node) -> bool {
     let machine = node.get("machine").filter(|_| node.get("kind").is_none());
     let has = |key| machine.and_then(|machine| machine.get(key)).is_some();
@@ -130,7 +132,7 @@ fn is_json_patch(node: &Node) -> bool {
     first.is_some_and(|entry| entry.get("op").is_some() && entry.get("path").is_some())
 }
 
-/// Says of each finding in which file it is.
+/// Decodes the line number of each finding, and sets the name of the file that it refers to.
 pub(super) fn named(
     made: Result<Imported, Refused>,
     sources: &[Source],

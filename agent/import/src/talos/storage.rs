@@ -1,4 +1,4 @@
-//! Documents about disks.
+//! Imports Talos's `SwapVolumeConfig` and `UserVolumeConfig` documents.
 
 use serde_json::{Value, json};
 
@@ -8,9 +8,9 @@ use super::super::input::{Item, Section};
 use super::documents::{Parts, name};
 use super::install;
 
-const ENCRYPTED: &str = "disks are not encrypted here";
+const ENCRYPTED: &str = "disk encryption is not supported";
 
-/// Where volumes of pods were mounted.
+/// The directory under which Talos mounts user volumes.
 const MOUNTS: &str = "/var/mnt";
 
 fn size(section: &mut Section, account: &mut Account) -> Option<(String, Item)> {
@@ -28,15 +28,15 @@ pub(super) fn swap(section: &mut Section, _: &mut Parts, account: &mut Account) 
             account.draft.try_set(to, size, item.origin);
         }
         let _ = section.take("grow");
-        let why = "swap is a file on the system's disk";
-        account.leave_unless(section.take("diskSelector"), &[], why, "nothing is needed");
+        let why = "swap is always a file on the system disk";
+        account.leave_unless(section.take("diskSelector"), &[], why, "no action is needed");
     });
-    let why = "swap is not encrypted: what pods have in memory is there in clear";
+    let why = "swap is not encrypted, so swapped pod memory is stored in plain text";
     account.leave_unless(
         section.take("encryption"),
         &[],
         why,
-        "leave machine.swap out",
+        "remove machine.swap if that is not acceptable",
     );
 }
 
@@ -58,7 +58,7 @@ pub(super) fn volume(section: &mut Section, _: &mut Parts, account: &mut Account
             volume["disk"] = Value::Object(disk);
             known = true;
         }
-        // Without a limit it is all of the disk.
+        // Without `maxSize`, the volume uses the whole disk.
         let (least, most) = (section.take("minSize"), section.take("maxSize"));
         if let Some(size) = most.and_then(|item| account.text(&item)) {
             volume["size"] = size.into();
@@ -67,35 +67,35 @@ pub(super) fn volume(section: &mut Section, _: &mut Parts, account: &mut Account
     });
     volume["mountPath"] = format!("{MOUNTS}/{name}").into();
     let kind = section.take("volumeType");
-    let why = "a volume is a partition of a disk here";
+    let why = "a volume is always a disk partition";
     account.leave_unless(
         kind,
         &["partition", "disk"],
         why,
-        "a folder below /var needs no volume",
+        "use a directory under /var, which needs no volume",
     );
     let system = section.take("filesystem");
     account.section(system, |account, section| {
-        let why = "volumes have ext4";
-        account.leave_unless(section.take("type"), &["ext4"], why, "nothing is needed");
+        let why = "volumes always use ext4 with default options";
+        account.leave_unless(section.take("type"), &["ext4"], why, "no action is needed");
         let quota = section.take("projectQuotaSupport");
-        account.leave_unless(quota, &["false"], why, "remove it");
+        account.leave_unless(quota, &["false"], why, "remove this setting");
     });
-    account.leave_unless(section.take("encryption"), &[], ENCRYPTED, "remove it");
+    account.leave_unless(section.take("encryption"), &[], ENCRYPTED, "remove this setting");
     let Some(origin) = origin else { return };
     if known {
         account
             .draft
             .try_add(at(&["machine", "volumes"]), volume, origin);
     } else if on_system_disk {
-        let why = "is a volume on the system disk, whose free space belongs to /var here";
+        let why = "volumes on the system disk are not supported, because its free space belongs to /var";
         account.leave(
             &origin,
             why,
-            format!("use the folder {MOUNTS}/{name}, which needs no volume"),
+            format!("use the directory {MOUNTS}/{name}, which needs no volume"),
         );
     } else {
-        let why = "is a volume on a disk that is not known here";
-        account.leave(&origin, why, "machine.volumes with the disk's serial");
+        let why = "the volume's disk selector is missing or cannot be converted";
+        account.leave(&origin, why, "add the volume to machine.volumes with the disk's serial");
     }
 }

@@ -1,4 +1,4 @@
-//! Documents about the system.
+//! Imports Talos's documents for trusted CAs, the watchdog and files in `/etc`.
 
 use super::super::account::Account;
 use super::super::draft::at;
@@ -23,17 +23,17 @@ pub(super) fn watchdog(section: &mut Section, _: &mut Parts, account: &mut Accou
         let text = account.text(&item)?;
         Some((text, item.origin))
     });
-    // A device alone has it on, too.
+    // In Talos, a device without a timeout also enables the watchdog.
     let timeout = timeout.or_else(|| Some(("1m".to_owned(), device.as_ref()?.origin.clone())));
     if let Some((text, origin)) = timeout {
         account.draft.try_set(to, text, origin);
     }
-    let why = "the machine's first watchdog is taken";
+    let why = "the machine always uses its first watchdog device";
     account.leave_unless(
         device,
         &["/dev/watchdog", "/dev/watchdog0"],
         why,
-        "nothing is needed",
+        "no action is needed",
     );
 }
 

@@ -1,4 +1,5 @@
-//! Documents about the network.
+//! Imports Talos's network documents: hostname, links, DHCP, virtual IP, DNS, time sync and
+//! firewall.
 
 use serde_json::{Value, json};
 
@@ -12,11 +13,11 @@ use super::{expression, features, machine, names};
 
 pub(super) fn hostname(section: &mut Section, _: &mut Parts, account: &mut Account) {
     names::hostname(section.take("hostname"), account);
-    // A name that the machine makes up is asked for here.
+    // Generated hostnames are not supported. The import then fails and requests a hostname.
     let _ = section.take("auto");
 }
 
-/// The document's name, where it was written.
+/// Takes the document's `name`, and returns its text together with the input value.
 fn named(section: &mut Section, account: &mut Account) -> Option<(String, Item)> {
     let item = section.take("name")?;
     Some((account.text(&item)?, item))
@@ -38,15 +39,16 @@ pub(super) fn alias(section: &mut Section, parts: &mut Parts, account: &mut Acco
         });
         if let Some(item) = item.filter(|_| chosen.is_ok()) {
             for term in rest {
-                let why = format!("{term} is not asked: the address says which card");
-                account.leave(&item.origin, &why, "check that it is the right one");
+                let why = format!("the condition {term} is ignored: the MAC address identifies the NIC");
+                account.leave(&item.origin, &why, "check that the right NIC is selected");
             }
         }
         parts.links.alias(name, chosen);
     });
 }
 
-/// A document of an interface, whose other fields are `work`'s.
+/// Imports the common fields of an interface document. `work` imports the fields that are specific
+/// to its kind.
 fn interface(
     section: &mut Section,
     parts: &mut Parts,
@@ -57,8 +59,8 @@ fn interface(
         let link = parts.links.named(&name, &item.origin);
         work(section, link, account);
         shared(section, link, account);
-        let why = "an interface keeps its hardware address";
-        account.leave_unless(section.take("hardwareAddr"), &[], why, "remove it");
+        let why = "an interface's MAC address cannot be overridden";
+        account.leave_unless(section.take("hardwareAddr"), &[], why, "remove this setting");
     }
 }
 
@@ -80,8 +82,8 @@ pub(super) fn vlan(section: &mut Section, parts: &mut Parts, account: &mut Accou
         let below = section.take("parent").and_then(|item| account.text(&item));
         let vlan = json!({ "id": id, "link": below.unwrap_or_default() });
         link.fields.insert("vlan".to_owned(), vlan);
-        let why = "VLANs are 802.1q";
-        account.leave_unless(section.take("vlanMode"), &["802.1q"], why, "remove it");
+        let why = "only 802.1Q VLANs are supported";
+        account.leave_unless(section.take("vlanMode"), &["802.1q"], why, "remove this setting");
     });
 }
 
@@ -101,25 +103,26 @@ pub(super) fn dhcp4(section: &mut Section, parts: &mut Parts, account: &mut Acco
 
 pub(super) fn dhcp6(section: &mut Section, parts: &mut Parts, account: &mut Account) {
     if let Some(item) = dhcp(section, parts, account) {
-        let asks = "DHCP asks for IPv4 too";
-        account.note(&item.origin, asks, "nothing is needed");
+        let asks = "enabling DHCPv6 also enables DHCPv4 on this interface";
+        account.note(&item.origin, asks, "no action is needed");
     }
 }
 
-/// Gives the document's name where no other has asked for DHCP there.
+/// Enables DHCP on the named interface. Returns the document's `name` value if no earlier document
+/// enabled DHCP there.
 fn dhcp(section: &mut Section, parts: &mut Parts, account: &mut Account) -> Option<Item> {
     let (name, item) = named(section, account)?;
     let metric = number(section.take("routeMetric"), account);
-    let why = "a name never comes from DHCP";
+    let why = "the hostname is never taken from DHCP";
     account.leave_unless(
         section.take("ignoreHostname"),
         &["true"],
         why,
-        "nothing is needed",
+        "no action is needed",
     );
     for (name, same) in [("clientIdentifier", "mac"), ("duidRaw", "")] {
-        let why = "DHCP is asked by an identifier of the machine's own";
-        let instead = "give the machine its address by the one that the server sees";
+        let why = "the machine generates its own DHCP client identifier";
+        let instead = "base the DHCP reservation on the identifier that the DHCP server receives";
         account.leave_unless(section.take(name), &[same], why, instead);
     }
     let link = parts.links.named(&name, &item.origin);
@@ -131,7 +134,7 @@ fn dhcp(section: &mut Section, parts: &mut Parts, account: &mut Account) -> Opti
 }
 
 pub(super) fn virtual_ip(section: &mut Section, parts: &mut Parts, account: &mut Account) {
-    // It is on the interface of the node's address.
+    // The virtual IP always uses the interface that has the node's address.
     let _ = section.take("link");
     if let Some((address, item)) = named(section, account) {
         parts.links.virtual_ip(address, item.origin);
@@ -159,15 +162,15 @@ pub(super) fn resolver(section: &mut Section, _: &mut Parts, account: &mut Accou
                     .add(to.key("nameservers"), text.into(), item.origin);
             }
             for name in ["protocol", "tlsServerName"] {
-                let why = "name servers are asked without TLS";
-                account.leave_unless(section.take(name), &["Do53"], why, "remove it");
+                let why = "encrypted DNS is not supported";
+                account.leave_unless(section.take(name), &["Do53"], why, "remove this setting");
             }
         });
     }
     let domains = section.take("searchDomains");
     account.section(domains, |account, section| {
         account.carry_list(section.take("domains"), &to.key("searchDomains"));
-        // Nobody's name makes one here.
+        // Machines never derive a search domain from the hostname.
         let _ = section.take("disableDefault");
     });
     let own = section.take("hostDNS");
@@ -182,7 +185,7 @@ pub(super) fn time(section: &mut Section, _: &mut Parts, account: &mut Account) 
         let to = at(&["machine", "network", "timeServers"]);
         account.carry_list(section.take("servers"), &to);
     });
-    let why = "the time comes from servers, not from a device";
+    let why = "PTP devices are not supported: the time comes from NTP servers";
     account.leave_unless(section.take("ptp"), &[], why, "machine.network.timeServers");
 }
 
@@ -196,7 +199,8 @@ pub(super) fn default_action(section: &mut Section, _: &mut Parts, account: &mut
     }
 }
 
-/// Ports that are admitted. What nodes need of each other always is.
+/// Imports a `NetworkRuleConfig` as a firewall ingress rule. Required traffic between nodes is
+/// always allowed.
 pub(super) fn rule(section: &mut Section, _: &mut Parts, account: &mut Account) {
     let Some((name, item)) = named(section, account) else {
         return;
@@ -217,8 +221,8 @@ pub(super) fn rule(section: &mut Section, _: &mut Parts, account: &mut Account) 
         account.section(Some(from), |account, section| {
             let subnet = section.take("subnet");
             subnets.extend(subnet.and_then(|item| account.text(&item)));
-            let why = "nothing is taken out of a subnet here";
-            let instead = "name the subnets around it";
+            let why = "firewall rules cannot exclude part of a subnet";
+            let instead = "list the remaining subnets instead";
             account.leave_unless(section.take("except"), &[], why, instead);
         });
     }
