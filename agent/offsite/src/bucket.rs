@@ -1,4 +1,5 @@
-//! The bucket, as it is asked for things: patiently, for lines and storage are away for a moment now and then.
+//! Configures the S3 client for the backup bucket, with retries that ride out short network and
+//! storage outages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,28 +15,30 @@ use object_store::{BackoffConfig, RetryConfig};
 use crate::connect::Outside;
 use crate::request::Client;
 
-/// How often one request is made, and for how long: two to three minutes.
+/// How many times one request is retried. Together with the retry timeout, retries last two to
+/// three minutes.
 const TRIES: usize = 12;
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// The pauses between: the first, and the longest.
+/// The initial and the maximum delay between retries of a request.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(20));
 
-/// A part of an upload is worth more: what is there already would have to be sent again.
+/// How many rounds of retries one part of a multipart upload gets. Giving up on a part would mean
+/// uploading all earlier parts again.
 const MORE: usize = 8;
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// What is in a bucket can be reached by this, and asked for.
+/// The clients and the URL for accessing the S3 bucket that stores backups.
 pub struct Bucket {
-    /// For objects.
+    /// The `object_store` client for operations on objects.
     pub store: AmazonS3,
-    /// For what the library does not know.
+    /// The HTTP client for S3 requests that `object_store` does not support.
     pub client: Client,
-    /// Its URL.
+    /// The base URL of the bucket.
     pub url: String,
 }
 
-/// The bucket of this storage.
+/// Creates the clients for the configured S3 bucket. No request is sent yet.
 pub fn open(store: &Store) -> anyhow::Result<Bucket> {
     let place = &store.place;
     let client = Client {
@@ -59,7 +62,8 @@ pub fn open(store: &Store) -> anyhow::Result<Bucket> {
     };
     let (init_backoff, max_backoff) = PAUSES;
     let built = AmazonS3Builder::new()
-        // The client signs: nobody else is ever asked who this machine is.
+        // Our own HTTP client signs the requests, so the library never looks for credentials
+        // elsewhere.
         .with_skip_signature(true)
         .with_endpoint(endpoint)
         .with_virtual_hosted_style_request(!place.path_style)
@@ -79,13 +83,13 @@ pub fn open(store: &Store) -> anyhow::Result<Bucket> {
         .with_http_connector(client.clone())
         .build();
     Ok(Bucket {
-        store: built.context("understand the storage's address")?,
+        store: built.context("invalid S3 endpoint or bucket settings")?,
         client,
         url,
     })
 }
 
-/// Tries a part again whose requests have all failed.
+/// Retries one part of a multipart upload after all of its ordinary request retries have failed.
 #[derive(Debug)]
 pub struct Patient;
 
@@ -93,7 +97,8 @@ pub struct Patient;
 impl RetryPolicy for Patient {
     async fn retry(&self, context: RetryContext) -> bool {
         let again = match context.failure {
-            // Amazon's word for a line that stood still, and for much that does not pass.
+            // Amazon S3 returns 400 for a stalled connection, but also for many permanent errors,
+            // so retry only once.
             RetryFailure::Status(StatusCode::BAD_REQUEST) => context.attempt == 1,
             RetryFailure::Status(status) => {
                 let passes = [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT];

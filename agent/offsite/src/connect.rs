@@ -1,4 +1,5 @@
-//! The way to the storage: TLS to who is vouched for, through the proxy where there is one.
+//! Opens connections to the S3 endpoint, with TLS verification and through the HTTP proxy if one is
+//! configured.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,27 +17,27 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Whom all programs trust: every file of the folder counts.
+/// The directory of the system's trusted CA certificates. Every file in it is loaded.
 const TRUSTED: &str = "/etc/ssl/certs";
 
-/// How long a connection may take.
+/// The time limit for opening a connection, including the proxy and TLS handshakes.
 const CONNECT: Duration = Duration::from_secs(30);
 
-/// A proxy's answer is some lines.
+/// The maximum size of a proxy's response to `CONNECT`, which normally has only a few lines.
 const HEAD: usize = 8192;
 
-/// A connection, whatever it goes through.
+/// A connection to the storage, which may use TLS and may go through a proxy.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// The machine's way out.
+/// Opens connections to the S3 endpoint, using the machine's trusted CAs and proxy.
 #[derive(Clone)]
 pub struct Outside {
     tls: Arc<ClientConfig>,
     proxy: Option<Uri>,
 }
 
-// A proxy's URL has a password.
+// `Debug` is not derived, because the proxy's URL may contain a password.
 impl std::fmt::Debug for Outside {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Outside")
@@ -44,12 +45,13 @@ impl std::fmt::Debug for Outside {
 }
 
 impl Outside {
-    /// As the config says of it.
+    /// Creates a connector that trusts the system's CAs and those in the config, and uses the
+    /// config's proxy.
     pub fn new(store: &Store) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         let folder = std::fs::read_dir(Path::new(TRUSTED)).into_iter().flatten();
         for file in folder.flatten() {
-            // What is no certificate is skipped, as everybody does.
+            // Skip files that are not certificates, as other TLS clients do.
             let text = std::fs::read(file.path()).unwrap_or_default();
             let found = CertificateDer::pem_slice_iter(&text).flatten();
             roots.add_parsable_certificates(found);
@@ -66,15 +68,15 @@ impl Outside {
         let proxy = store.proxy.as_ref().map(|proxy| proxy.expose().parse());
         Ok(Self {
             tls: Arc::new(tls),
-            // What it is says nothing of itself here: it may hold a password.
-            proxy: proxy.transpose().ok().context("machine.proxy is no URL")?,
+            // The error omits the URL, which may contain a password.
+            proxy: proxy.transpose().ok().context("machine.proxy is not a valid URL")?,
         })
     }
 
-    /// A connection to who a URL names.
+    /// Opens a connection to the host in the URL, with TLS if the scheme is `https`.
     pub async fn open(&self, to: &Uri) -> anyhow::Result<Box<dyn Stream>> {
         let opened = tokio::time::timeout(CONNECT, self.find(to)).await;
-        opened.context("no connection to the storage within 30 s")?
+        opened.context("timed out after 30 s while connecting to the S3 storage")?
     }
 
     async fn find(&self, to: &Uri) -> anyhow::Result<Box<dyn Stream>> {
@@ -83,7 +85,7 @@ impl Outside {
             None => Box::new(
                 TcpStream::connect((host.as_str(), port))
                     .await
-                    .with_context(|| format!("reach {host}:{port}"))?,
+                    .with_context(|| format!("cannot connect to {host}:{port}"))?,
             ),
             Some(proxy) => self.through(proxy, &host, port).await?,
         };
@@ -102,19 +104,19 @@ impl Outside {
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector.connect(name, stream).await;
         Ok(Box::new(stream.with_context(|| {
-            format!("trust {host}: machine.trustedCAs has authorities of your own")
+            format!("TLS handshake with {host} failed (to trust a private CA, add it to machine.trustedCAs)")
         })?))
     }
 
     async fn through(&self, proxy: &Uri, host: &str, port: u16) -> anyhow::Result<Box<dyn Stream>> {
         let (by, by_port) = place(proxy)?;
         let stream = TcpStream::connect((by.as_str(), by_port)).await;
-        let stream = stream.with_context(|| format!("reach the proxy {by}:{by_port}"))?;
+        let stream = stream.with_context(|| format!("cannot connect to the proxy {by}:{by_port}"))?;
         let mut stream: Box<dyn Stream> = Box::new(stream);
         match proxy.scheme_str() {
             Some("http") => {}
             Some("https") => stream = self.secured(stream, by.clone()).await?,
-            _ => bail!("the proxy {by} is none that speaks HTTP, and copies go by no other"),
+            _ => bail!("the proxy {by} is not an HTTP or HTTPS proxy, and backup uploads support no other kind"),
         }
         let host = if host.contains(':') {
             format!("[{host}]")
@@ -131,22 +133,22 @@ impl Outside {
         stream.write_all(head.as_bytes()).await?;
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n\r\n") {
-            ensure!(answer.len() < HEAD, "the proxy {by} answers without an end");
-            answer.push(stream.read_u8().await.context("hear the proxy")?);
+            ensure!(answer.len() < HEAD, "the response headers from the proxy {by} are too long");
+            answer.push(stream.read_u8().await.context("cannot read the proxy's response")?);
         }
         let answer = String::from_utf8_lossy(&answer);
         let first = answer.lines().next().unwrap_or_default();
         ensure!(
             first.split(' ').nth(1) == Some("200"),
-            "the proxy {by} refuses: {first}"
+            "the proxy {by} refused the connection: {first}"
         );
         Ok(stream)
     }
 }
 
-/// Host and port; a URL names an IPv6 address in brackets.
+/// Returns a URL's host, without the brackets of an IPv6 address, and its port.
 fn place(uri: &Uri) -> anyhow::Result<(String, u16)> {
-    let host = uri.host().context("a URL names no host")?;
+    let host = uri.host().context("the URL has no host")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let usual = match uri.scheme_str() {
         Some("https") => 443,
@@ -155,7 +157,7 @@ fn place(uri: &Uri) -> anyhow::Result<(String, u16)> {
     Ok((host.to_owned(), uri.port_u16().unwrap_or(usual)))
 }
 
-/// A name and password as they were before they became a part of a URL.
+/// Decodes the percent-encoded user name and password of a URL.
 fn unescaped(text: &str) -> Vec<u8> {
     let (mut out, mut rest) = (Vec::new(), text.as_bytes());
     while let Some((first, after)) = rest.split_first() {

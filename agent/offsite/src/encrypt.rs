@@ -1,4 +1,4 @@
-//! A file in parts as they are sent: as it is, or encrypted for who is to read it.
+//! Splits a backup file into upload parts, and encrypts it with age if recipients are configured.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -9,12 +9,13 @@ use age::stream::StreamWriter;
 use age::{Encryptor, Recipient};
 use anyhow::{Context, anyhow};
 
-/// What is sent at once: storage takes none of less than 5 MiB, but for the last, and 10000 at most.
+/// The size of one upload part, in bytes. S3 requires at least 5 MiB for every part but the last,
+/// and allows at most 10000 parts.
 pub const PART: usize = 16 << 20;
 
 const READ: usize = 256 << 10;
 
-/// A file on its way.
+/// Reads a backup file as a sequence of upload parts, optionally encrypted.
 pub struct Parts {
     file: File,
     done: Rc<RefCell<Vec<u8>>>,
@@ -41,7 +42,8 @@ impl Write for Shared {
 }
 
 impl Parts {
-    /// Of this file, for these; as it is where there are none.
+    /// Creates a reader that encrypts `file` for the age `recipients`. Without recipients, the file
+    /// is not encrypted.
     pub fn new(file: File, recipients: &[String]) -> anyhow::Result<Self> {
         let done = Rc::default();
         let way = match recipients {
@@ -52,7 +54,7 @@ impl Parts {
                     .map(|one| recipient(one))
                     .collect::<Result<_, _>>()?;
                 let encryptor = Encryptor::with_recipients(whom.iter().map(|one| &**one))
-                    .context("encrypt for these recipients")?;
+                    .context("cannot encrypt the backup for the configured age recipients")?;
                 Way::Encrypted(encryptor.wrap_output(Shared(Rc::clone(&done)))?)
             }
         };
@@ -63,12 +65,12 @@ impl Parts {
         })
     }
 
-    /// The next one, as long as there is one.
+    /// Returns the next upload part, or `None` at the end of the file.
     pub fn next(&mut self) -> anyhow::Result<Option<Vec<u8>>> {
         let mut buffer = vec![0; READ];
         while self.done.borrow().len() < PART {
             let Some(way) = &mut self.way else { break };
-            let read = self.file.read(&mut buffer).context("read the copy")?;
+            let read = self.file.read(&mut buffer).context("cannot read the etcd backup file")?;
             match way {
                 Way::Plain => self.done.borrow_mut().extend_from_slice(&buffer[..read]),
                 Way::Encrypted(writer) => writer.write_all(&buffer[..read])?,
@@ -89,7 +91,7 @@ impl Parts {
 
 #[expect(
     deprecated,
-    reason = "keys of before quantum computers are still most people's; a warning of the config says what they are"
+    reason = "most users still have X25519 keys, which are not post-quantum; a config warning tells them so"
 )]
 fn recipient(text: &str) -> anyhow::Result<Box<dyn Recipient>> {
     if let Ok(one) = text.parse::<age::x25519::Recipient>() {
@@ -97,5 +99,5 @@ fn recipient(text: &str) -> anyhow::Result<Box<dyn Recipient>> {
     }
     let one = text.parse::<age::pq::Recipient>();
     one.map(|one| Box::new(one) as Box<dyn Recipient>)
-        .map_err(|why| anyhow!("{text} is no public key of age: {why}"))
+        .map_err(|why| anyhow!("{text} is not a valid age public key: {why}"))
 }

@@ -1,8 +1,12 @@
-//! `machined-offsite`: sends one copy of etcd's data to storage that speaks S3, encrypted where a recipient is named, and
-//! takes the oldest ones there away. What is to be done comes from standard input, how far it is goes to standard output, and an
-//! error is the last line that it says.
+//! `machined-offsite` uploads one etcd backup to S3-compatible storage and deletes the oldest
+//! backups there. The backup is encrypted with age if recipients are configured.
 //!
-//! It is a program of its own because what it is made of is as large as half the agent, and is seldom needed.
+//! The job is read as JSON from standard input and progress is written to standard output. On
+//! failure, the error is the last line of standard error. A backup appears in the bucket completely
+//! or not at all.
+//!
+//! This is a separate binary because its dependencies are half the size of the agent and are rarely
+//! needed.
 
 mod bucket;
 mod connect;
@@ -26,7 +30,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// An error in one line: storage answers in XML, over many.
+/// Formats an error as a single line. S3 error responses are multi-line XML.
 fn line(error: &anyhow::Error) -> String {
     let words = format!("{error:#}");
     words.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -34,7 +38,7 @@ fn line(error: &anyhow::Error) -> String {
 
 fn run() -> anyhow::Result<()> {
     let sending: Sending = serde_json::from_reader(std::io::stdin().lock())
-        .context("understand what is to be sent")?;
+        .context("cannot parse the backup upload job from standard input")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

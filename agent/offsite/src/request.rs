@@ -1,5 +1,6 @@
-//! One request to the storage. It is signed at every try, so that none is too old on a slow line, and has the digest of its
-//! body, without which a bucket with Object Lock takes nothing.
+//! Sends one HTTP request to the S3 storage. Each attempt is signed again, so that the signature
+//! does not expire on a slow connection. Uploads include a digest of the body, which buckets with
+//! Object Lock require.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,24 +25,25 @@ use url::{Position, Url};
 
 use crate::connect::Outside;
 
-/// How long a request may stand still. What the kernel holds back is sent within it by a line of 100 kbit/s.
+/// How long a request may make no progress. A 100 kbit/s link can send the kernel's buffered data
+/// within this time.
 const STILL: Duration = Duration::from_secs(300);
 
-/// What is handed to the line at once.
+/// The size of the chunks in which a request body is written to the connection.
 const PIECE: usize = 64 << 10;
 
-/// Who asks, and by which way.
+/// An HTTP client that signs S3 requests and sends them through the storage connector.
 #[derive(Clone)]
 pub struct Client {
-    /// The way.
+    /// Opens the connection for each request.
     pub outside: Outside,
-    /// Who asks.
+    /// The access key that signs the requests.
     pub credential: Arc<AwsCredential>,
-    /// A part of the signature.
+    /// The S3 region, which is part of each request's signature.
     pub region: String,
 }
 
-// The credential has a secret.
+// `Debug` is not derived, because the credential contains a secret key.
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Client")
@@ -52,7 +54,8 @@ impl Client {
     async fn ask(&self, request: HttpRequest) -> anyhow::Result<HttpResponse> {
         let (mut head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        // Ceph takes none with what ends an upload.
+        // Send the digest only with PUT, because Ceph rejects it on the request that completes an
+        // upload.
         if head.method == Method::PUT {
             let digest = BASE64.encode(&Md5::digest(&body));
             let digest = HeaderValue::from_str(&digest)?;
@@ -64,7 +67,7 @@ impl Client {
 
         let (mut head, _) = request.into_parts();
         let uri = std::mem::take(&mut head.uri);
-        // As it is signed: in small letters, and without a port that goes without saying.
+        // The Host header must match the signed value: lower case, and without a default port.
         let url = Url::parse(&uri.to_string())?;
         let host = HeaderValue::from_str(&url[Position::BeforeHost..Position::AfterPort])?;
         head.headers.insert(header::HOST, host);
@@ -88,7 +91,7 @@ impl Client {
         let answer = async {
             let answer = sender.send_request(http::Request::from_parts(head, body));
             let (head, body) = answer.await?.into_parts();
-            // They are short: nothing is fetched here.
+            // Responses are small, because this program never downloads objects.
             let body = body.collect().await?.to_bytes();
             let body = Full::new(body).map_err(|never| match never {});
             anyhow::Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
@@ -99,14 +102,14 @@ impl Client {
                 answer = &mut answer => return answer,
                 () = moved.notified() => {}
                 () = tokio::time::sleep(STILL) => {
-                    bail!("the storage took nothing for {} s, and said nothing", STILL.as_secs())
+                    bail!("the S3 storage accepted no data and sent no response for {} s", STILL.as_secs())
                 }
             }
         }
     }
 }
 
-/// A body in pieces: each that is taken is noted.
+/// Streams a request body in chunks, and notifies `progress` whenever a chunk is consumed.
 fn pieces(
     body: Bytes,
     moved: Arc<Notify>,
@@ -128,12 +131,12 @@ impl HttpConnector for Client {
 impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let answer = self.ask(request).await;
-        // Whatever went wrong on the way is tried again.
+        // Report every transport error as a connection error, so that the library retries it.
         answer.map_err(|e| HttpError::new(HttpErrorKind::Connect, Whole(format!("{e:#}"))))
     }
 }
 
-/// An error with all its causes in its own words.
+/// An error whose message includes the whole chain of causes.
 #[derive(Debug)]
 struct Whole(String);
 

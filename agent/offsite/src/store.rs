@@ -1,4 +1,4 @@
-//! One more copy in the bucket, and those that are too many taken out.
+//! Uploads one backup to the bucket and deletes the backups that exceed the retention count.
 
 use std::fs::File;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,19 +13,21 @@ use crate::bucket::{self, Bucket};
 use crate::encrypt::Parts;
 use crate::upload;
 
-/// How names in the bucket end.
+/// The suffix of an unencrypted backup's object name.
 const PLAIN: &str = ".db";
 const ENCRYPTED: &str = ".db.age";
 
-/// What this machine's clock is off by at most: storage believes no other.
+/// The maximum error of this machine's clock, in seconds. S3 rejects requests from a clock that is
+/// further off.
 const SKEW: i64 = 900;
 
-/// All of it.
+/// Uploads the backup and then deletes old backups. A failure to delete is reported as progress,
+/// not as an error.
 pub async fn send(sending: &Sending) -> anyhow::Result<()> {
     let (store, name) = (&sending.store, &sending.name);
-    ensure!(is_name(name), "{name} is not what copies are called");
+    ensure!(is_name(name), "{name} is not a valid etcd backup name");
     let bucket = bucket::open(store)?;
-    let file = File::open(&sending.path).with_context(|| format!("open {}", sending.path))?;
+    let file = File::open(&sending.path).with_context(|| format!("cannot open the etcd backup {}", sending.path))?;
     let parts = Parts::new(file, &store.place.recipients)?;
     let ending = if store.place.recipients.is_empty() {
         PLAIN
@@ -37,33 +39,35 @@ pub async fn send(sending: &Sending) -> anyhow::Result<()> {
     if versions {
         say(&Progress::Versions);
     }
-    // It is there, whatever becomes of the others.
+    // The upload has succeeded, even if deleting old backups fails.
     if let Err(error) = prune(&bucket, store).await {
         say(&Progress::Unpruned(crate::line(&error)));
     }
     Ok(())
 }
 
-/// Tells who has started this.
+/// Reports progress to the parent process as one line of JSON on standard output.
 pub fn say(progress: &Progress) {
     if let Ok(line) = serde_json::to_string(progress) {
         println!("{line}");
     }
 }
 
-/// Why it has to end before it is done. It counts from now on.
+/// Returns a future that resolves with the reason to cancel the upload: SIGTERM, or a timeout that
+/// starts now.
 fn ended(seconds: u64) -> anyhow::Result<impl Future<Output = String>> {
-    let mut told = signal(SignalKind::terminate()).context("listen for the end")?;
+    let mut told = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let late = tokio::time::sleep(Duration::from_secs(seconds));
     Ok(async move {
         tokio::select! {
-            _ = told.recv() => "it was told to end".to_owned(),
-            () = late => format!("it is not there within {seconds} s: the line is too slow for it"),
+            _ = told.recv() => "the backup upload was stopped by SIGTERM".to_owned(),
+            () = late => format!("the backup upload did not finish within {seconds} s: the connection is too slow"),
         }
     })
 }
 
-/// Only this cluster's folder is looked at, and only what is called like a copy is touched.
+/// Deletes the oldest backups beyond the retention count. Only objects directly under this
+/// cluster's prefix that are named like backups are considered.
 async fn prune(bucket: &Bucket, store: &Store) -> anyhow::Result<()> {
     if store.place.keep == 0 {
         return Ok(());
@@ -73,7 +77,7 @@ async fn prune(bucket: &Bucket, store: &Store) -> anyhow::Result<()> {
     let ours: Vec<_> = listed
         .objects
         .into_iter()
-        // What is empty is no copy, and takes no other's place.
+        // An empty object is not a backup and must not count towards retention.
         .filter(|object| object.size > 0)
         .filter_map(|object| {
             let file = object.location.filename()?;

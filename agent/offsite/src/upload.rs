@@ -1,4 +1,5 @@
-//! A copy on its way into the bucket: there as a whole or not at all, and nothing is left of one that is not.
+//! Uploads a backup atomically: the object appears completely or not at all, and the parts of a
+//! failed upload are removed.
 
 use std::future::Future;
 use std::time::Duration;
@@ -19,10 +20,12 @@ use crate::bucket::{Bucket, Patient};
 use crate::encrypt::Parts;
 use crate::store::say;
 
-/// How long taking an upload back may take: who ends this program waits for it.
+/// The time limit for aborting a multipart upload. A process that stops this program has to wait
+/// for the abort.
 const ABORTS: Duration = Duration::from_secs(30);
 
-/// Whether the bucket keeps versions of what is in it. `ended`: why it has to end before it is done.
+/// Uploads a backup and returns whether the bucket has versioning enabled. The upload is aborted
+/// when `cancelled` resolves with a reason.
 pub async fn put(
     bucket: &Bucket,
     to: &Path,
@@ -30,7 +33,7 @@ pub async fn put(
     ended: impl Future<Output = String>,
 ) -> anyhow::Result<bool> {
     let mut ended = std::pin::pin!(ended);
-    let first = parts.next()?.context("the copy is empty")?;
+    let first = parts.next()?.context("the etcd backup file is empty")?;
     let Some(second) = parts.next()? else {
         let length = first.len() as u64;
         let put = tokio::select! {
@@ -40,7 +43,7 @@ pub async fn put(
         check(bucket, to, length).await?;
         return Ok(versions(&put));
     };
-    // The power may have gone in the middle of it.
+    // A power failure may have left an incomplete upload of this backup.
     let _ = tokio::time::timeout(ABORTS, take_back(bucket, to)).await;
     let options = PutMultipartOptions::default().with_retry_policy(std::sync::Arc::new(Patient));
     let mut upload = bucket.store.put_multipart_opts(to, options).await?;
@@ -51,7 +54,7 @@ pub async fn put(
     let length = match sent {
         Ok(length) => length,
         Err(error) => {
-            // What came of it costs room there until it is taken away.
+            // Uploaded parts use storage space until the upload is aborted.
             let _ = tokio::time::timeout(ABORTS, upload.abort()).await;
             return Err(error);
         }
@@ -60,7 +63,7 @@ pub async fn put(
         completed = upload.complete() => completed.map_err(anyhow::Error::from),
         why = &mut ended => Err(anyhow::Error::msg(why)),
     };
-    // Where the answer was lost, it may be there all the same.
+    // If only the response was lost, the object may exist anyway.
     match (completed, check(bucket, to, length).await) {
         (Ok(put), checked) => checked.map(|_| versions(&put)),
         (Err(_), Ok(true)) => Ok(false),
@@ -72,13 +75,13 @@ pub async fn put(
 }
 
 fn versions(put: &PutResult) -> bool {
-    // Of a bucket that kept some once.
+    // A bucket whose versioning is suspended returns the version ID `null`.
     put.version
         .as_ref()
         .is_some_and(|version| version != "null")
 }
 
-/// How much was sent.
+/// Uploads all parts and returns the total number of bytes sent.
 async fn all(
     upload: &mut dyn MultipartUpload,
     first: [Vec<u8>; 2],
@@ -97,19 +100,19 @@ async fn all(
     Ok(length)
 }
 
-/// Whether it is seen to be there, as long as it was sent. A key that may only write sees nothing, and the storage's word
-/// has to do.
+/// Checks that the object exists with the expected length. Returns `false` if that cannot be
+/// checked, as with a write-only key; the upload's response must then be trusted.
 async fn check(bucket: &Bucket, to: &Path, length: u64) -> anyhow::Result<bool> {
     match bucket.store.head(to).await {
         Ok(there) => {
             let size = there.size;
             ensure!(
                 size == length,
-                "{length} bytes were sent, and {size} are there"
+                "uploaded {length} bytes, but the object in the bucket has {size} bytes"
             );
             Ok(true)
         }
-        Err(Error::NotFound { .. }) => bail!("it was sent, and is not there"),
+        Err(Error::NotFound { .. }) => bail!("the backup was uploaded, but the object does not exist in the bucket"),
         Err(_) => Ok(false),
     }
 }
@@ -127,7 +130,8 @@ struct Upload {
     upload_id: String,
 }
 
-/// Takes back what earlier tries have left of this copy. A listing of objects does not show it.
+/// Aborts incomplete multipart uploads that earlier attempts left for this backup. They do not
+/// appear in object listings.
 async fn take_back(bucket: &Bucket, of: &Path) -> anyhow::Result<()> {
     let request = http::Request::builder()
         .method(Method::GET)
@@ -138,7 +142,7 @@ async fn take_back(bucket: &Bucket, of: &Path) -> anyhow::Result<()> {
     let listed = answer.into_body().bytes().await?;
     let listed: Uploads = quick_xml::de::from_reader(listed.reader())?;
     for upload in listed.all {
-        // What is asked for by the beginning of a name may be others', too.
+        // The listing matches by prefix, so it may include uploads of other objects.
         if upload.key == of.as_ref() {
             bucket.store.abort_multipart(of, &upload.upload_id).await?;
         }

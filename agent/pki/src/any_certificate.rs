@@ -1,17 +1,20 @@
-//! TLS without an authority, for servers that are proven otherwise: by an enrolment code, or by the digest of what they serve.
+//! TLS without a CA, for servers that are authenticated in another way: by an enrolment code, or by
+//! the digest of the content that they serve.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 
-/// Takes any certificate, or those of one key alone. The server must hold the key all the same, so that what is proven over the connection
-/// afterwards is proven of that very server.
+/// A TLS verifier that accepts any server certificate, or only certificates for one pinned public
+/// key. The server must still prove that it holds the private key, so later authentication over the
+/// connection applies to that same server.
 #[derive(Debug)]
 pub struct AnyCertificate {
-    /// What a handshake may be signed with.
+    /// The signature algorithms that are accepted in the TLS handshake.
     pub algorithms: WebPkiSupportedAlgorithms,
-    /// The SHA-256 of that one key, in lower case: `machined.config.pin=` of the kernel's command line.
+    /// The SHA-256 of the only accepted public key, in lower-case hexadecimal. It comes from
+    /// `machined.config.pin=` on the kernel command line.
     pub pin: Option<String>,
 }
 
@@ -28,7 +31,7 @@ impl ServerCertVerifier for AnyCertificate {
         let found = facts.map_or_else(|_| String::new(), |facts| facts.spki_sha256);
         match &self.pin {
             Some(pin) if *pin != found => Err(rustls::Error::General(format!(
-                "its key has SHA-256 {found}, not the {pin} of machined.config.pin="
+                "the server's public key has SHA-256 {found}, but machined.config.pin= requires {pin}"
             ))),
             _ => Ok(ServerCertVerified::assertion()),
         }

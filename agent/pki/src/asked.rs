@@ -1,6 +1,6 @@
-//! Reading requests for certificates. Who signs reads the same bytes with another program, so whatever
-//! two programs could read differently is refused here: names are only believed where writing them
-//! again gives the same bytes.
+//! Parses certificate signing requests (CSRs) strictly. The signer parses the same bytes with
+//! different software, so anything that two parsers could read differently is rejected. Alternative
+//! names are trusted only if encoding them again gives the same bytes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,37 +22,39 @@ const SET: u8 = 0x31;
 const OCTETS: u8 = 0x04;
 const DNS_NAME: u8 = 0x82;
 const IP_ADDRESS: u8 = 0x87;
-/// The object identifier of alternative names, 2.5.29.17.
+/// The DER encoding of the object identifier of the subject alternative name extension, 2.5.29.17.
 const ALTERNATIVE_NAMES: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x11];
 
-/// What a request for a certificate asks for.
+/// The subject and alternative names that a certificate signing request asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestFacts {
-    /// The subject's CN values.
+    /// The subject's common name (CN) values.
     pub common_names: Vec<String>,
-    /// The subject's O values.
+    /// The subject's organization (O) values.
     pub organizations: Vec<String>,
-    /// DNS names, as they are written.
+    /// The requested DNS names, exactly as written in the request.
     pub dns: BTreeSet<String>,
-    /// Addresses; one of IPv4 that is written as one of IPv6 is one of IPv4.
+    /// The requested IP addresses. IPv4-mapped IPv6 addresses are converted to IPv4.
     pub ips: BTreeSet<IpAddr>,
 }
 
-/// Reads a request whose own key has signed it, and that asks for nothing but a subject of CN and O,
-/// DNS names and addresses.
+/// Parses a certificate signing request and verifies its self-signature. The request may contain
+/// only a subject of CN and O, DNS names and IP addresses.
 ///
 /// # Errors
-/// If it is none, asks for more, or could be read in another way too. No input panics.
+///
+/// Fails if the request is invalid, asks for anything else, or is ambiguous. No input causes a
+/// panic.
 pub fn inspect_request(pem: &str) -> Result<RequestFacts, PkiError> {
     let der = CertificateSigningRequestDer::from_pem_slice(pem.as_bytes())
         .map_err(|error| refuse(error.to_string()))?;
     if pem.trim_end() != block(&der) {
-        return Err(refuse("it is not one plain block of PEM"));
+        return Err(refuse("the request is not a single PEM block in canonical form"));
     }
     let (rest, request) =
         X509CertificationRequest::from_der(&der).map_err(|error| refuse(error.to_string()))?;
     if !rest.is_empty() {
-        return Err(refuse("bytes after its end"));
+        return Err(refuse("unexpected bytes after the end of the request"));
     }
     request
         .verify_signature()
@@ -66,12 +68,12 @@ pub fn inspect_request(pem: &str) -> Result<RequestFacts, PkiError> {
     };
     let known = facts.common_names.len() + facts.organizations.len();
     if subject.iter_attributes().count() != known {
-        return Err(refuse("its subject has more than CN and O"));
+        return Err(refuse("the request's subject has attributes other than CN and O"));
     }
     match info.attributes() {
         [] => {}
         [one] => facts.add(one)?,
-        _ => return Err(refuse("it has more than one attribute")),
+        _ => return Err(refuse("the request has more than one attribute")),
     }
     Ok(facts)
 }
@@ -79,13 +81,13 @@ pub fn inspect_request(pem: &str) -> Result<RequestFacts, PkiError> {
 impl RequestFacts {
     fn add(&mut self, attribute: &X509CriAttribute<'_>) -> Result<(), PkiError> {
         let ParsedCriAttribute::ExtensionRequest(asked) = attribute.parsed_attribute() else {
-            return Err(refuse("it has another attribute than extensions"));
+            return Err(refuse("the request has an attribute that is not an extension request"));
         };
         let [extension] = asked.extensions.as_slice() else {
-            return Err(refuse("it asks for more extensions than names"));
+            return Err(refuse("the request must have exactly one extension, the subject alternative names"));
         };
         let ParsedExtension::SubjectAlternativeName(all) = extension.parsed_extension() else {
-            return Err(refuse(format!("it asks for extension {}", extension.oid)));
+            return Err(refuse(format!("the request asks for the unsupported extension {}", extension.oid)));
         };
         let mut names = Vec::new();
         for name in &all.general_names {
@@ -99,7 +101,7 @@ impl RequestFacts {
                     self.ips.insert(address(bytes)?);
                 }
                 _ => {
-                    let why = "it asks for names that are neither DNS names nor addresses";
+                    let why = "the request has alternative names that are neither DNS names nor IP addresses";
                     return Err(refuse(why));
                 }
             }
@@ -109,7 +111,7 @@ impl RequestFacts {
         if der(SET, &der(SEQUENCE, &extension)) == attribute.value {
             Ok(())
         } else {
-            Err(refuse("its names could be read in more than one way"))
+            Err(refuse("the request's alternative names are encoded ambiguously"))
         }
     }
 }
@@ -120,13 +122,13 @@ fn refuse(problem: impl Into<String>) -> PkiError {
     }
 }
 
-// Whoever compares addresses takes both forms of one of IPv4 for the same.
+// TLS clients treat an IPv4 address and its IPv4-mapped IPv6 form as equal, so normalize it.
 fn address(bytes: &[u8]) -> Result<IpAddr, PkiError> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     let sixteen = || <[u8; 16]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| sixteen())
         .map(|address| address.to_canonical())
-        .map_err(|_| refuse(format!("an address of {} bytes", bytes.len())))
+        .map_err(|_| refuse(format!("the request has an IP address with an invalid length of {} bytes", bytes.len())))
 }
 
 fn block(der: &[u8]) -> String {

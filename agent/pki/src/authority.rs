@@ -1,4 +1,4 @@
-//! Certificate authorities: made, read back, and what they sign.
+//! Generates certificate authorities (CAs) and issues leaf certificates with them.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,22 +15,22 @@ use crate::leaf::{Issued, LeafRequest, Lifetime};
 use crate::sign::{self, Life};
 use crate::{PkiError, Secret, inspect, key};
 
-/// Which of a cluster's authorities.
+/// Identifies one of a cluster's four certificate authorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AuthorityKind {
-    /// The machine API's.
+    /// The CA for the machine API.
     Machine,
-    /// Kubernetes' own.
+    /// The Kubernetes cluster CA.
     Kubernetes,
-    /// etcd's.
+    /// The CA for etcd's servers, peers and clients.
     Etcd,
-    /// The one that aggregated API servers trust.
+    /// The front-proxy CA, which aggregated API servers trust.
     FrontProxy,
 }
 
 impl AuthorityKind {
-    /// Every kind.
+    /// All kinds of CA that a cluster has.
     pub const ALL: [Self; 4] = [
         Self::Machine,
         Self::Kubernetes,
@@ -38,7 +38,8 @@ impl AuthorityKind {
         Self::FrontProxy,
     ];
 
-    /// The CN that a new authority of this kind gets; kubeadm's where kubeadm has one.
+    /// Returns the common name (CN) for a new CA of this kind. The names match kubeadm's for the
+    /// CAs that kubeadm also has.
     #[must_use]
     pub fn common_name(self) -> &'static str {
         match self {
@@ -61,7 +62,7 @@ impl fmt::Display for AuthorityKind {
     }
 }
 
-/// A certificate authority with its private key, proven to belong together.
+/// A CA certificate and its private key, which have been verified to match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authority {
     pub(crate) kind: AuthorityKind,
@@ -72,10 +73,11 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new authority: P-256, 10 years.
+    /// Generates a new self-signed CA with a P-256 key, valid for 10 years.
     ///
     /// # Errors
-    /// If `now` fits no certificate, or the key cannot be made.
+    ///
+    /// Fails if `now` cannot be represented in a certificate, or key generation fails.
     pub fn generate(kind: AuthorityKind, now: SystemTime) -> Result<Self, PkiError> {
         let common_name = kind.common_name();
         let life = Life::starting(now, Lifetime::AUTHORITY).ok_or_else(|| PkiError::Dates {
@@ -88,28 +90,29 @@ impl Authority {
         Self::from_pem(kind, &certificate.pem(), &key::to_pem(&pair))
     }
 
-    /// Which authority this is.
+    /// Returns which of the cluster's CAs this is.
     #[must_use]
     pub fn kind(&self) -> AuthorityKind {
         self.kind
     }
 
-    /// Its certificate, PEM, as made or as given.
+    /// Returns the CA certificate in PEM format, exactly as it was generated or imported.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// Its private key, PEM, as made or as given.
+    /// Returns the CA's private key in PEM format, exactly as it was generated or imported.
     #[must_use]
     pub fn key_pem(&self) -> &Secret {
         &self.key
     }
 
-    /// Makes a leaf and its key.
+    /// Generates a new key and issues a leaf certificate for it.
     ///
     /// # Errors
-    /// If `now` is outside the authority's life, or the request fits no certificate.
+    ///
+    /// Fails if the CA is not valid at `now`, or the request cannot be encoded in a certificate.
     pub fn issue(&self, request: &LeafRequest, now: SystemTime) -> Result<Issued, PkiError> {
         let pair = key::generate()?;
         let certificate_pem = self.sign(request, self.life(request, now)?, &*pair, false)?;
@@ -119,11 +122,13 @@ impl Authority {
         })
     }
 
-    /// Signs the public key of a certificate signing request. Everything else comes from
-    /// `request`: names and usages that the sender wrote into it are not looked at.
+    /// Issues a certificate for the public key in a certificate signing request. All other fields
+    /// come from `request`; the names and usages in the CSR are ignored.
     ///
     /// # Errors
-    /// As [`Authority::issue`], and if the request is malformed or not signed by its own key.
+    ///
+    /// Fails in the same cases as [`CertificateAuthority::issue`], and if the CSR is malformed or
+    /// not signed by its own key.
     pub fn sign_csr(
         &self,
         csr_pem: &str,
@@ -133,15 +138,15 @@ impl Authority {
         let refuse = |problem: String| PkiError::SigningRequest { problem };
         let der = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())
             .map_err(|error| refuse(error.to_string()))?;
-        // Parsed here: the signing library's own reader also judges the extensions, and panics
-        // on some malformed names.
+        // Do not use rcgen's CSR parser, which also validates the extensions and panics on some
+        // malformed names.
         let (rest, csr) =
             X509CertificationRequest::from_der(&der).map_err(|error| refuse(error.to_string()))?;
         if !rest.is_empty() {
-            return Err(refuse("bytes after its end".to_owned()));
+            return Err(refuse("unexpected bytes after the end of the request".to_owned()));
         }
         csr.verify_signature().map_err(|_| {
-            refuse("it is not signed by the key that it asks a certificate for".to_owned())
+            refuse("the request is not signed by the key that it asks to have certified".to_owned())
         })?;
         let key = SubjectPublicKeyInfo::from_der(csr.certification_request_info.subject_pki.raw)
             .map_err(|error| refuse(error.to_string()))?;
@@ -149,7 +154,8 @@ impl Authority {
         self.sign(request, self.life(request, now)?, &key, rsa)
     }
 
-    /// From a little before now for the wanted time, within the authority's own life.
+    /// Returns the validity period for a new leaf certificate: from shortly before `now` for the
+    /// requested lifetime, limited to the CA's own validity.
     fn life(&self, request: &LeafRequest, now: SystemTime) -> Result<Life, PkiError> {
         let dates = || PkiError::Dates {
             common_name: request.common_name.clone(),
@@ -175,7 +181,7 @@ impl Authority {
                 .and_then(|t| UNIX_EPOCH.checked_add(Duration::from_secs(t)))
         };
         Ok(Life {
-            // An authority from before 1970 has begun long ago.
+            // A CA that became valid before 1970 does not limit the start.
             not_before: mine(self.not_before).map_or(life.not_before, |t| t.max(life.not_before)),
             not_after: mine(self.not_after).map_or(life.not_after, |t| t.min(life.not_after)),
         })
@@ -204,7 +210,7 @@ impl Authority {
     }
 }
 
-/// A key pair that is wiped when dropped and can still sign for the library.
+/// A key pair that is zeroed when dropped and implements rcgen's signing traits.
 struct WipedKey(Zeroizing<KeyPair>);
 
 impl PublicKeyData for WipedKey {

@@ -1,8 +1,9 @@
-//! The one-time enrolment code that a machine without an owner shows on its console.
+//! The one-time enrolment code that an unconfigured machine shows on its console.
 //!
-//! Whoever reads the code from the console proves it to the machine, and the machine proves it
-//! back, bound to the TLS channel they both see: a man in the middle has another channel, so what
-//! he relays is worthless, and he learns nothing that lets him guess faster than 2^90.
+//! The client proves to the machine that it knows the code, and the machine proves the same to the
+//! client. Both proofs are bound to the TLS session. A man in the middle has a different session,
+//! so relayed proofs are useless, and they reveal nothing that makes guessing faster than 2^90
+//! attempts.
 
 use std::fmt;
 
@@ -11,59 +12,61 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::{PkiError, random};
 
-/// Digits and letters without I, L, O and U: Crockford's, made to be read aloud.
+/// Crockford's Base32 alphabet, which omits I, L, O and U so that codes are easy to read aloud.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
-/// Random characters, 5 bits each: 90 bits.
+/// The number of random characters in a code. At 5 bits each, they give 90 bits.
 const DATA: usize = 18;
-/// Random characters and the two of the checksum.
+/// The total number of characters in a code, including the two checksum characters.
 const LENGTH: usize = DATA + 2;
-/// The largest prime that two characters can hold, and a weight whose first powers all differ:
-/// every mistyped character and every swap of two random ones changes the checksum.
+/// The checksum's modulus: the largest prime that two characters can hold. The first powers of the
+/// weight all differ, so any mistyped character or swap of two random characters changes the
+/// checksum.
 const PRIME: u32 = 1021;
 const WEIGHT: u32 = 37;
 
-/// A code such as `7Q2MK-4F0ZT-XW9B3-RC6HN`.
+/// A one-time enrolment code, such as `7Q2MK-4F0ZT-XW9B3-RC6HN`.
 ///
-/// `Display` shows it, for the console is where it belongs; `Debug` does not.
+/// `Display` shows the code, for printing on the console. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct EnrolmentCode([u8; LENGTH]);
 
-/// Whose proof.
+/// The party that sends a proof of knowing the enrolment code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// The operator's tool.
+    /// The operator's client, `machinectl`.
     Client,
-    /// The machine that shows the code.
+    /// The machine that shows the code on its console.
     Machine,
 }
 
-/// Why a text is not a code.
+/// The reason why a text is not a valid enrolment code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodeError {
-    /// Too few or too many characters.
-    #[error("an enrolment code has {LENGTH} letters and digits, this has {given}")]
+    /// The text has too few or too many characters.
+    #[error("an enrolment code must have {LENGTH} letters and digits, but this one has {given}")]
     Length {
-        /// How many there are; counting stops soon after too many.
+        /// The number of characters found. Counting stops at the first excess character.
         given: usize,
     },
-    /// A character that no code has.
-    #[error("\"{character}\" at position {position} is in no enrolment code")]
+    /// The text has a character that is not in the code's alphabet.
+    #[error("\"{character}\" at position {position} is not a valid character in an enrolment code")]
     Character {
-        /// The character.
+        /// The invalid character.
         character: char,
-        /// Its place among the letters and digits, from 1.
+        /// The character's position, starting at 1 and ignoring dashes and spaces.
         position: usize,
     },
-    /// The shape is right and the checksum is not: mistyped.
-    #[error("the enrolment code is mistyped (its last two characters do not fit the others)")]
+    /// The format is valid but the checksum does not match, so the code was mistyped.
+    #[error("the enrolment code is mistyped: its checksum (the last two characters) does not match")]
     Checksum,
 }
 
 impl EnrolmentCode {
-    /// A new code.
+    /// Generates a random enrolment code.
     ///
     /// # Errors
-    /// If the operating system gives no random bytes.
+    ///
+    /// Fails if the operating system's random number generator fails.
     pub fn generate() -> Result<Self, PkiError> {
         let mut code = [0_u8; LENGTH];
         let mut random: [u8; DATA] = random::bytes("an enrolment code")?;
@@ -76,10 +79,12 @@ impl EnrolmentCode {
         Ok(Self(code.map(|value| ALPHABET[usize::from(value)])))
     }
 
-    /// Reads what a person typed: case, spaces and dashes do not matter, O is 0, I and L are 1.
+    /// Parses a code that an operator typed. Case, spaces and dashes are ignored; O is read as 0,
+    /// and I and L as 1.
     ///
     /// # Errors
-    /// If it is no code, or a mistyped one.
+    ///
+    /// Fails if the text has the wrong length, an invalid character or a wrong checksum.
     pub fn parse(text: &str) -> Result<Self, CodeError> {
         let mut values = [0_u8; LENGTH];
         let mut given = 0;
@@ -102,7 +107,8 @@ impl EnrolmentCode {
         Ok(Self(values.map(|value| ALPHABET[usize::from(value)])))
     }
 
-    /// What `side` sends to show that it knows the code and sees this TLS channel.
+    /// Returns the HMAC with which `side` proves that it knows the code. `exporter` is the TLS
+    /// session's exported keying material, which binds the proof to that session.
     #[must_use]
     pub fn proof(&self, side: Side, exporter: &[u8]) -> [u8; 32] {
         let tag = hmac::sign(&self.key(), &message(side, exporter));
@@ -111,20 +117,21 @@ impl EnrolmentCode {
         proof
     }
 
-    /// True if `proof` is the one that `side` would send on this TLS channel. Takes the same time
-    /// wherever they differ.
+    /// Whether `proof` is the valid proof of `side` for this TLS session. The comparison takes
+    /// constant time.
     #[must_use]
     pub fn verify(&self, side: Side, exporter: &[u8], proof: &[u8]) -> bool {
         hmac::verify(&self.key(), &message(side, exporter), proof).is_ok()
     }
 
-    /// The key is the canonical text: the 20 characters in capitals, without dashes.
+    /// Returns the HMAC key, which is the code's 20 characters in upper case without dashes.
     fn key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, &self.0)
     }
 }
 
-/// What is signed. The side's name keeps one side's proof from being sent back as the other's.
+/// Returns the message that a proof authenticates. It includes the sender's role, so that one
+/// side's proof cannot be replayed as the other's.
 fn message(side: Side, exporter: &[u8]) -> Vec<u8> {
     let domain: &[u8] = match side {
         Side::Client => b"machined enrolment client\0",
@@ -149,9 +156,9 @@ fn checksum(data: &[u8]) -> [u8; 2] {
     let sum = data
         .iter()
         .fold(0, |sum, &value| (sum * WEIGHT + u32::from(value)) % PRIME);
-    // Once more, so that the last character also carries a weight other than one.
+    // Multiply once more, so that the last character also has a weight other than 1.
     let sum = sum * WEIGHT % PRIME;
-    let character = |value: u32| u8::try_from(value).expect("below 32 by construction");
+    let character = |value: u32| u8::try_from(value).expect("each checksum digit is below 32");
     [character(sum / 32), character(sum % 32)]
 }
 

@@ -1,125 +1,128 @@
-//! What can go wrong, in words that name the operation and the object.
+//! The error type of this crate. Each message names the operation and the object.
 
 use crate::AuthorityKind;
 
-/// Why an authority, a leaf or a key could not be made or read.
+/// An error in creating or reading a CA, certificate or key.
 ///
-/// No variant carries key material: the texts come from parsers that name the fault only.
+/// No variant contains key material: the texts come from parsers that only name the problem.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PkiError {
-    /// The operating system gave no random bytes.
-    #[error("make {what}: the operating system gave no random bytes")]
+    /// The operating system's random number generator failed.
+    #[error("cannot generate {what}: the operating system's random number generator failed")]
     Random {
-        /// What was being made.
+        /// A description of the value that was being generated.
         what: &'static str,
     },
-    /// The text holds no PEM section of the wanted kind, or a broken one.
-    #[error("read {what} from PEM: {problem}")]
+    /// The text has no valid PEM section of the expected kind.
+    #[error("cannot read {what} from PEM: {problem}")]
     Pem {
-        /// The wanted kind of section.
+        /// A description of the expected PEM section, such as "a certificate".
         what: &'static str,
-        /// What the parser said.
+        /// The PEM parser's error message.
         problem: String,
     },
-    /// More than one certificate where exactly one belongs.
-    #[error("read the {kind} authority: the PEM text holds more than one certificate")]
+    /// A CA's PEM text contains several certificates instead of exactly one.
+    #[error("cannot load the {kind} CA: the PEM text contains more than one certificate")]
     Bundle {
-        /// The authority that was read.
+        /// The CA that was being loaded.
         kind: AuthorityKind,
     },
     /// The certificate is not well-formed X.509.
-    #[error("parse certificate: {problem}")]
+    #[error("cannot parse the certificate: {problem}")]
     Certificate {
-        /// What the parser said.
+        /// The X.509 parser's error message.
         problem: String,
     },
-    /// The request for a certificate is not well-formed, or not signed by its key.
-    #[error("parse certificate request: {problem}")]
+    /// A certificate signing request failed strict inspection: it is malformed, ambiguous or not
+    /// signed by its own key.
+    #[error("cannot parse the certificate signing request: {problem}")]
     Asked {
-        /// What the parser said.
+        /// A description of the problem with the request.
         problem: String,
     },
-    /// The private key is of no supported kind.
-    #[error("read private key: {problem}")]
+    /// The private key is invalid or of an unsupported type.
+    #[error("cannot read the private key: {problem}")]
     Key {
-        /// What the parser said.
+        /// A description of the problem with the key.
         problem: String,
     },
-    /// The certificate may not sign others.
+    /// A certificate that was given as a CA is not allowed to sign certificates.
     #[error(
-        "read the {kind} authority: \"{common_name}\" is not a certificate authority: {problem}"
+        "cannot load the {kind} CA: \"{common_name}\" is not a CA certificate: {problem}"
     )]
     NotAnAuthority {
-        /// The authority that was read.
+        /// The CA that was being loaded.
         kind: AuthorityKind,
-        /// The certificate's subject.
+        /// The common name in the certificate's subject.
         common_name: String,
-        /// Which mark of an authority is missing.
+        /// A description of the CA property that the certificate lacks.
         problem: &'static str,
     },
-    /// The private key belongs to another certificate.
-    #[error("read the {kind} authority: the private key does not belong to the certificate")]
+    /// A CA's private key does not match its certificate.
+    #[error("cannot load the {kind} CA: the private key does not match the certificate")]
     KeyMismatch {
-        /// The authority that was read.
+        /// The CA that was being loaded.
         kind: AuthorityKind,
     },
-    /// What this authority signs cannot be verified against it (its name or algorithm).
-    #[error("read the {kind} authority: certificates signed by it would not verify: {problem}")]
+    /// Certificates issued by the CA would fail verification, because its subject name or algorithm
+    /// is unsupported.
+    #[error("cannot load the {kind} CA: certificates that it signs would fail verification: {problem}")]
     Unusable {
-        /// The authority that was read.
+        /// The CA that was being loaded.
         kind: AuthorityKind,
-        /// What stands in the way.
+        /// A description of the unsupported property.
         problem: &'static str,
     },
-    /// The clock is outside the authority's life; usually the clock is wrong.
+    /// The current time is outside the CA's validity period. Usually the clock is wrong.
     #[error(
-        "issue \"{common_name}\": the time {now} is outside the life of the {kind} authority \
-         ({not_before} to {not_after}, unix seconds); check the clock"
+        "cannot issue certificate \"{common_name}\": the current time {now} is outside the \
+         validity period of the {kind} CA ({not_before} to {not_after}, in Unix seconds); check \
+         the clock"
     )]
     OutsideLife {
-        /// The leaf that was wanted.
+        /// The common name of the requested certificate.
         common_name: String,
-        /// The authority asked.
+        /// The CA that was asked to issue the certificate.
         kind: AuthorityKind,
-        /// The time given, unix seconds.
+        /// The current time, in Unix seconds.
         now: i64,
-        /// The authority's first second.
+        /// The start of the CA's validity period, in Unix seconds.
         not_before: i64,
-        /// The authority's last second.
+        /// The end of the CA's validity period, in Unix seconds.
         not_after: i64,
     },
-    /// A date that X.509 cannot hold.
-    #[error("make \"{common_name}\": its dates do not fit into a certificate; check the clock")]
+    /// A validity date is outside the range that X.509 can represent.
+    #[error("cannot create certificate \"{common_name}\": its validity dates are out of range; check the clock")]
     Dates {
-        /// The certificate that was wanted.
+        /// The common name of the requested certificate.
         common_name: String,
     },
-    /// The request cannot be put into a certificate.
-    #[error("make \"{common_name}\": {problem}")]
+    /// The requested fields cannot be encoded in a certificate.
+    #[error("cannot create certificate \"{common_name}\": {problem}")]
     Request {
-        /// The certificate that was wanted.
+        /// The common name of the requested certificate.
         common_name: String,
-        /// What does not fit.
+        /// A description of the invalid field.
         problem: String,
     },
     /// The certificate signing request is malformed or not signed by its own key.
-    #[error("read certificate signing request: {problem}")]
+    #[error("cannot read the certificate signing request: {problem}")]
     SigningRequest {
-        /// What is wrong with it.
+        /// A description of the problem with the request.
         problem: String,
     },
-    /// Nobody vouches for a release.
-    #[error("the release is not believed: {problem}")]
+    /// No trusted key has signed the release.
+    #[error("cannot verify the release signature: {problem}")]
     Signature {
-        /// What is wrong with its signatures.
+        /// The reason why verification failed.
         problem: String,
     },
-    /// The signing operation itself failed.
-    #[error("sign \"{common_name}\": {problem}")]
+    /// The cryptographic signing of a certificate failed.
+    #[error("cannot sign certificate \"{common_name}\": {problem}")]
     Sign {
-        /// The certificate that was wanted.
+        /// The common name of the requested certificate.
         common_name: String,
-        /// What the library said.
+        /// The signing library's error message.
         problem: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Authorities that exist already, read with distrust.
+//! Loads and validates existing CAs.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,11 +12,12 @@ use crate::sign::Life;
 use crate::{PkiError, Secret, inspect, key};
 
 impl Authority {
-    /// Reads an authority that exists: exactly one certificate, and its key.
+    /// Loads an existing CA from exactly one PEM certificate and its private key.
     ///
     /// # Errors
-    /// If the certificate is not an authority's, the key is not its key, or what it signs would
-    /// not verify against it.
+    ///
+    /// Fails if the certificate is not a CA certificate, the key does not match it, or certificates
+    /// that the CA signs would fail verification.
     pub fn from_pem(
         kind: AuthorityKind,
         certificate_pem: &str,
@@ -38,13 +39,13 @@ impl Authority {
             problem,
         };
         if !facts.is_ca {
-            return Err(not_an_authority("its basic constraints do not say CA:TRUE"));
+            return Err(not_an_authority("the certificate's basic constraints do not include CA:TRUE"));
         }
         if let Ok(Some(usage)) = certificate.key_usage()
             && !usage.value.key_cert_sign()
         {
             return Err(not_an_authority(
-                "its key usage does not allow signing certificates",
+                "the certificate's key usage does not allow signing certificates",
             ));
         }
         if let Some(problem) = unsupported_name(certificate.subject()) {
@@ -65,8 +66,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Signs a throw-away leaf for its own key: a name that does not survive the round trip or
-    /// an algorithm that nobody here verifies shows now, not when a node refuses its peers.
+    /// Signs and verifies a throwaway certificate. This detects an unsupported subject name or
+    /// algorithm now, instead of when a node later rejects its peers.
     fn try_out(&self, pair: &KeyPair) -> Result<(), PkiError> {
         let request = LeafRequest {
             common_name: "trial".to_owned(),
@@ -85,7 +86,7 @@ impl Authority {
         if inspect::issued_by(&leaf, &self.certificate_pem) {
             Ok(())
         } else {
-            let problem = "its name or its algorithm is not supported";
+            let problem = "the CA's subject name or signature algorithm is not supported";
             Err(PkiError::Unusable {
                 kind: self.kind,
                 problem,
@@ -94,22 +95,22 @@ impl Authority {
     }
 }
 
-/// Why a name cannot be written again by the signing library, which keeps one value per kind of
-/// attribute, gives up on several in one place, and panics on object identifiers that only a
-/// damaged certificate has.
+/// Returns why rcgen cannot reproduce this subject name, if it cannot. rcgen keeps one value per
+/// attribute type, rejects multi-valued RDNs, and panics on object identifiers that occur only in
+/// corrupt certificates.
 fn unsupported_name(name: &X509Name<'_>) -> Option<&'static str> {
     let mut kinds = Vec::new();
     for part in name.iter() {
         let attributes: Vec<_> = part.iter().map(|a| a.attr_type().to_id_string()).collect();
         let [kind] = attributes.as_slice() else {
-            return Some("its name has several values in one place");
+            return Some("the CA's subject has a multi-valued relative distinguished name (RDN)");
         };
-        // X.520's attributes, and e-mail.
+        // Allow only the X.520 attributes and the e-mail address attribute.
         if !kind.starts_with("2.5.4.") && kind != "1.2.840.113549.1.9.1" {
-            return Some("its name has an attribute of an unknown kind");
+            return Some("the CA's subject has an attribute of an unknown type");
         }
         if kinds.contains(kind) {
-            return Some("its name has several values of one kind");
+            return Some("the CA's subject has several attributes of the same type");
         }
         kinds.extend(attributes);
     }

@@ -1,4 +1,4 @@
-//! Reading certificates back: what they say, who signed them, whose key they hold.
+//! Parses certificates and checks their issuer and private key.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,50 +15,54 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 use crate::{PkiError, Secret, Usage, key};
 
-/// What a certificate says, in the words that decisions are made of.
+/// The fields of an X.509 certificate that the agent bases its decisions on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateFacts {
-    /// The subject's CN; empty if it has none.
+    /// The subject's common name (CN). Empty if the subject has none.
     pub common_name: String,
-    /// The subject's O values.
+    /// The subject's organization (O) values.
     pub organizations: Vec<String>,
-    /// DNS names.
+    /// The DNS names among the subject alternative names.
     pub dns: BTreeSet<String>,
-    /// Addresses.
+    /// The IP addresses among the subject alternative names.
     pub ips: BTreeSet<IpAddr>,
-    /// What TLS may use it for; none for an authority.
+    /// The certificate's extended key usage for TLS. `None` for a CA.
     pub usage: Option<Usage>,
-    /// First second, unix time.
+    /// The start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Last second, unix time.
+    /// The end of the validity period, in Unix seconds.
     pub not_after: i64,
-    /// True if it may sign others.
+    /// Whether the certificate is a CA certificate.
     pub is_ca: bool,
-    /// SHA-256 of the public key, hex: what kubeadm's `--discovery-token-ca-cert-hash` pins.
+    /// The SHA-256 of the public key in hexadecimal, as used by kubeadm's
+    /// `--discovery-token-ca-cert-hash`.
     pub spki_sha256: String,
-    /// The issuer's CN; empty if it has none.
+    /// The issuer's common name (CN). Empty if the issuer has none.
     pub issuer_common_name: String,
-    /// The serial number, hex.
+    /// The certificate's serial number, in hexadecimal.
     pub serial: String,
-    /// Which key signed it, hex.
+    /// The identifier of the key that signed the certificate, in hexadecimal.
     pub authority_key_id: Option<String>,
-    /// Its own key's id, hex.
+    /// The identifier of the certificate's own key, in hexadecimal.
     pub subject_key_id: Option<String>,
 }
 
-/// What a certificate says of its key; nothing here is decided by it.
+/// The algorithm and key usages of a certificate's public key. They are informational; no decision
+/// depends on them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyFacts {
-    /// OpenSSL's name of the kind, such as `id-ecPublicKey`; an object identifier if unknown.
+    /// OpenSSL's name for the key's algorithm, such as `id-ecPublicKey`, or the object identifier
+    /// if the algorithm is unknown.
     pub algorithm: String,
-    /// Key usages in the order of their bits, in RFC 5280's words.
+    /// The RFC 5280 names of the key usages, in bit order.
     pub usages: Vec<String>,
 }
 
-/// Reads what the first certificate in the text says of its key.
+/// Returns the key algorithm and key usages of the first certificate in the PEM text.
 ///
 /// # Errors
-/// As [`inspect`].
+///
+/// Fails in the same cases as [`inspect_certificate`].
 pub fn inspect_key(pem: &str) -> Result<KeyFacts, PkiError> {
     const BITS: [&str; 9] = [
         "digitalSignature",
@@ -98,15 +102,16 @@ pub fn inspect_key(pem: &str) -> Result<KeyFacts, PkiError> {
     })
 }
 
-/// Reads the first certificate in the text.
+/// Parses the first certificate in the PEM text.
 ///
 /// # Errors
-/// If there is none, or it is not well-formed. No input panics.
+///
+/// Fails if the text has no certificate or the certificate is malformed. No input causes a panic.
 pub fn inspect(pem: &str) -> Result<CertificateFacts, PkiError> {
     facts(&parse(&first_der(pem)?)?)
 }
 
-/// True if the moment is within the life of the first certificate in the text.
+/// Whether the first certificate in the PEM text is within its validity period at `now`.
 #[must_use]
 pub fn is_current(pem: &str, now: SystemTime) -> bool {
     let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -114,15 +119,17 @@ pub fn is_current(pem: &str, now: SystemTime) -> bool {
     inspect(pem).is_ok_and(|facts| facts.not_before <= now && now < facts.not_after)
 }
 
-/// Reads a certificate as TLS hands it over.
+/// Parses a DER-encoded certificate, as received in a TLS handshake.
 ///
 /// # Errors
-/// If it is not well-formed. No input panics.
+///
+/// Fails if the certificate is malformed. No input causes a panic.
 pub fn inspect_der(der: &[u8]) -> Result<CertificateFacts, PkiError> {
     facts(&parse(der)?)
 }
 
-/// Whom a certificate is for: by common name, and as certificates and signatures have the whole name.
+/// Returns a certificate's common name and its whole DER-encoded subject, in the form that
+/// certificates and signatures use to refer to it.
 #[must_use]
 pub fn subject(der: &[u8]) -> Option<(String, Vec<u8>)> {
     let certificate = parse(der).ok()?;
@@ -130,9 +137,10 @@ pub fn subject(der: &[u8]) -> Option<(String, Vec<u8>)> {
     Some((text(name.iter_common_name().next()), name.as_raw().to_vec()))
 }
 
-/// True if the key of `ca_pem`'s certificate signed `certificate_pem`'s, in that one's name.
+/// Whether the CA in `ca_pem` issued the certificate: the issuer name must match and the signature
+/// must be valid.
 ///
-/// Dates are not looked at.
+/// Validity dates are not checked.
 #[must_use]
 pub fn issued_by(certificate_pem: &str, ca_pem: &str) -> bool {
     let (Ok(leaf), Ok(ca)) = (first_der(certificate_pem), first_der(ca_pem)) else {
@@ -146,7 +154,7 @@ pub fn issued_by(certificate_pem: &str, ca_pem: &str) -> bool {
         && leaf.verify_signature(Some(ca.public_key())).is_ok()
 }
 
-/// True if `key` is the private key of the certificate.
+/// Whether `key` is the private key for the certificate's public key.
 #[must_use]
 pub fn key_matches(certificate_pem: &str, key: &Secret) -> bool {
     let Ok(der) = first_der(certificate_pem) else {
@@ -170,7 +178,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
     let (rest, certificate) =
         x509_parser::parse_x509_certificate(der).map_err(|error| refuse(error.to_string()))?;
     if !rest.is_empty() {
-        return Err(refuse("bytes after its end".to_owned()));
+        return Err(refuse("unexpected bytes after the end of the certificate".to_owned()));
     }
     Ok(certificate)
 }
@@ -217,9 +225,10 @@ pub(crate) fn facts(certificate: &X509Certificate<'_>) -> Result<CertificateFact
             ParsedExtension::SubjectKeyIdentifier(id) => {
                 facts.subject_key_id = Some(HEXLOWER.encode(id.0));
             }
-            // A broken extension that decides names or usage must not read as "has none".
+            // A malformed extension could hide names or usages, so it must not be treated as
+            // absent.
             ParsedExtension::ParseError { .. } => {
-                let problem = format!("extension {} is malformed", extension.oid);
+                let problem = format!("certificate extension {} is malformed", extension.oid);
                 return Err(PkiError::Certificate { problem });
             }
             _ => {}

@@ -1,4 +1,4 @@
-//! Private keys: made here, or read from what other tools wrote.
+//! Generates private keys and reads keys that other tools wrote.
 
 use data_encoding::BASE64;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::{PkiError, Secret};
 
-/// A new P-256 key; wiped when dropped.
+/// Generates a new P-256 key pair, which is zeroed when dropped.
 pub(crate) fn generate() -> Result<Zeroizing<KeyPair>, PkiError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
         .map(Zeroizing::new)
@@ -17,13 +17,13 @@ pub(crate) fn generate() -> Result<Zeroizing<KeyPair>, PkiError> {
         })
 }
 
-/// Reads the first private key in the text: PKCS#8, SEC1 or PKCS#1.
+/// Reads the first private key in the PEM text, in PKCS#8, SEC1 or PKCS#1 format.
 ///
-/// Other sections are passed over: `openssl ecparam -genkey` writes `EC PARAMETERS` first.
+/// Other sections are skipped, because `openssl ecparam -genkey` writes `EC PARAMETERS` first.
 pub(crate) fn from_pem(pem: &Secret) -> Result<Zeroizing<KeyPair>, PkiError> {
     let pem = pem.expose();
     if pem.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") || pem.contains("4,ENCRYPTED") {
-        let problem = "the key is encrypted with a passphrase; give it unencrypted".to_owned();
+        let problem = "the private key is encrypted with a passphrase; provide an unencrypted key".to_owned();
         return Err(PkiError::Key { problem });
     }
     let der: Zeroizing<PrivateKeyDer<'static>> = PrivateKeyDer::from_pem_slice(pem.as_bytes())
@@ -35,13 +35,13 @@ pub(crate) fn from_pem(pem: &Secret) -> Result<Zeroizing<KeyPair>, PkiError> {
     KeyPair::try_from(&*der)
         .map(Zeroizing::new)
         .map_err(|error| PkiError::Key {
-            problem: format!("no ECDSA, Ed25519 or RSA (2048 bits or more) key: {error}"),
+            problem: format!("expected an ECDSA, Ed25519 or RSA (at least 2048 bits) key: {error}"),
         })
 }
 
-/// The PKCS#8 PEM text of a key made by [`generate`].
+/// Encodes a key from [`generate`] as PKCS#8 PEM.
 ///
-/// Written here and not with the library's own writer, whose buffers are not wiped.
+/// rcgen's own encoder is not used because it does not zero its buffers.
 pub(crate) fn to_pem(key: &KeyPair) -> Secret {
     let body = Zeroizing::new(BASE64.encode(key.serialized_der()));
     let mut text = String::with_capacity(body.len() + 128);

@@ -1,4 +1,5 @@
-//! What a leaf certificate should say. Which leaves a node holds is decided by whoever asks.
+//! Types that describe a leaf certificate to be issued. Callers decide which certificates a node
+//! needs.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,66 +11,68 @@ use crate::Secret;
 
 const DAY: u64 = 24 * 60 * 60;
 
-/// How long certificates live. A year is 365 days, as it is for kubeadm.
+/// The validity periods of the certificates that the agent creates. As in kubeadm, a year is 365
+/// days.
 #[derive(Debug, Clone, Copy)]
 pub struct Lifetime;
 
 impl Lifetime {
-    /// Every authority: 10 years.
+    /// The validity period of every CA: 10 years.
     pub const AUTHORITY: Duration = Duration::from_secs(10 * 365 * DAY);
-    /// Leaves that Kubernetes and etcd use: 1 year.
+    /// The validity period of leaf certificates for Kubernetes and etcd: 1 year.
     pub const LEAF: Duration = Duration::from_secs(365 * DAY);
-    /// The machine API's own leaf: 24 hours, so that a stolen one is soon worthless.
+    /// The validity period of the machine API's certificate: 24 hours, so that a stolen certificate
+    /// soon expires.
     pub const MACHINE_API: Duration = Duration::from_secs(DAY);
-    /// How far back every certificate begins, for peers whose clock is a little behind.
+    /// How far every certificate is backdated, to allow for peers whose clock is slightly behind.
     pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 }
 
-/// What a certificate may be used for in TLS.
+/// Whether a certificate may authenticate a TLS server, a TLS client or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Usage {
-    /// serverAuth
+    /// The certificate authenticates a server (`serverAuth`).
     Server,
-    /// clientAuth
+    /// The certificate authenticates a client (`clientAuth`).
     Client,
-    /// serverAuth and clientAuth
+    /// The certificate authenticates both a server and a client (`serverAuth` and `clientAuth`).
     Both,
 }
 
 impl Usage {
-    /// True if a certificate with this usage can do all that `wanted` needs.
+    /// Whether a certificate with this usage allows everything that `wanted` allows.
     #[must_use]
     pub fn covers(self, wanted: Self) -> bool {
         self == wanted || self == Self::Both
     }
 }
 
-/// Everything a leaf says about itself, apart from its key and its issuer.
+/// The desired contents of a leaf certificate, apart from its key and issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeafRequest {
-    /// The subject's CN.
+    /// The subject's common name (CN).
     pub common_name: String,
-    /// The subject's O: none or one.
+    /// The subject's organization (O), which Kubernetes reads as a group.
     ///
-    /// Kubernetes reads these as groups. No leaf needs two, and a second one is refused rather
-    /// than lost.
+    /// At most one is allowed. No certificate needs two, and a second one is rejected rather than
+    /// silently dropped.
     pub organizations: Vec<String>,
-    /// What it is for.
+    /// Whether the certificate is for a TLS server, a client or both.
     pub usage: Usage,
-    /// DNS names it answers to.
+    /// The DNS names to include as subject alternative names.
     pub dns: BTreeSet<String>,
-    /// Addresses it answers to.
+    /// The IP addresses to include as subject alternative names.
     pub ips: BTreeSet<IpAddr>,
-    /// How long it lives from now; the issuer's end may cut it shorter.
+    /// How long the certificate is valid after it is issued. It expires earlier if the CA does.
     pub lifetime: Duration,
 }
 
-/// A new leaf and its private key.
+/// A newly issued leaf certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// The certificate, PEM.
+    /// The certificate in PEM format.
     pub certificate_pem: String,
-    /// The private key, PKCS#8 PEM.
+    /// The private key in PKCS#8 PEM format.
     pub key: Secret,
 }

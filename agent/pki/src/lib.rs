@@ -1,8 +1,12 @@
-//! Authorities, leaves and their inspection: the only home of certificate making.
+//! Creates and inspects CAs, leaf certificates and keys. No other crate creates certificates.
 //!
-//! Every key made here is ECDSA P-256 and leaves as PKCS#8. Keys made elsewhere (an imported
-//! cluster's authorities) may also be RSA, P-384 or Ed25519, in PKCS#8, SEC1 or PKCS#1.
-//! Nothing here reads a clock: the time is an argument.
+//! The main entry points are [`CertificateAuthority`], which issues certificates, and
+//! [`inspect_certificate`]. The crate also has enrolment codes, release signature verification and
+//! the [`Secret`] type.
+//!
+//! Every generated key is ECDSA P-256 and is exported as PKCS#8. Imported keys, such as another
+//! cluster's CA keys, may also be RSA, P-384 or Ed25519, in PKCS#8, SEC1 or PKCS#1 format. The
+//! crate never reads a clock: callers pass the time as an argument.
 
 mod any_certificate;
 mod asked;

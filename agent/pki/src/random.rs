@@ -1,4 +1,4 @@
-//! Random text from the operating system's generator.
+//! Generates tokens, keys and IDs with the operating system's random number generator.
 
 use aws_lc_rs::rand;
 use data_encoding::{BASE64, HEXLOWER};
@@ -6,48 +6,53 @@ use zeroize::Zeroizing;
 
 use crate::{PkiError, Secret};
 
-/// The alphabet of bootstrap tokens, kubeadm's: `[a-z0-9]`.
+/// The characters that kubeadm allows in bootstrap tokens: `[a-z0-9]`.
 const TOKEN_ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// Random bytes for `what`.
+/// Returns `N` random bytes. `what` describes their purpose in the error message.
 pub(crate) fn bytes<const N: usize>(what: &'static str) -> Result<[u8; N], PkiError> {
     let mut bytes = [0_u8; N];
     rand::fill(&mut bytes).map_err(|_| PkiError::Random { what })?;
     Ok(bytes)
 }
 
-/// A new bootstrap token, `abcdef.0123456789abcdef`: 6 public and 16 secret characters.
+/// Generates a Kubernetes bootstrap token such as `abcdef.0123456789abcdef`, with 6 public and 16
+/// secret characters.
 ///
 /// # Errors
-/// If the operating system gives no random bytes.
+///
+/// Fails if the operating system's random number generator fails.
 pub fn random_token() -> Result<Secret, PkiError> {
     let id = token_text::<6>()?;
     let secret = token_text::<16>()?;
     Ok(Secret::new(format!("{}.{}", *id, *secret)))
 }
 
-/// A new 32-byte key for Kubernetes' encryption at rest, base64.
+/// Generates a 32-byte key for Kubernetes encryption at rest, encoded in base64.
 ///
 /// # Errors
-/// If the operating system gives no random bytes.
+///
+/// Fails if the operating system's random number generator fails.
 pub fn random_encryption_key() -> Result<Secret, PkiError> {
     let key = Zeroizing::new(bytes::<32>("an encryption key")?);
     Ok(Secret::new(BASE64.encode(&*key)))
 }
 
-/// A new 16-byte identity, hex. Not a secret.
+/// Generates a random 16-byte ID, encoded in hexadecimal. The ID is not a secret.
 ///
 /// # Errors
-/// If the operating system gives no random bytes.
+///
+/// Fails if the operating system's random number generator fails.
 pub fn random_id() -> Result<String, PkiError> {
-    Ok(HEXLOWER.encode(&bytes::<16>("an id")?))
+    Ok(HEXLOWER.encode(&bytes::<16>("a random ID")?))
 }
 
 fn token_text<const N: usize>() -> Result<Zeroizing<String>, PkiError> {
     let mut text = Zeroizing::new(String::with_capacity(N));
     while text.len() < N {
         let [byte] = bytes::<1>("a bootstrap token")?;
-        // 252 is the largest multiple of 36 in a byte: what is above would favour some letters.
+        // 252 is the largest multiple of 36 that fits in a byte. Higher values are discarded to
+        // avoid modulo bias.
         if byte < 252 {
             text.push(char::from(TOKEN_ALPHABET[usize::from(byte % 36)]));
         }

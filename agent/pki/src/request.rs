@@ -1,24 +1,26 @@
-//! Asking for a certificate without showing the key.
+//! Creates certificate signing requests, so that a certificate can be obtained without revealing
+//! its private key.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType};
 
 use crate::{PkiError, Secret, key};
 
-/// A certificate signing request and the key it is signed with.
+/// A certificate signing request and the private key that signed it.
 #[derive(Debug, Clone)]
 pub struct SigningRequest {
-    /// PKCS#10, PEM. It names the common name and nothing else: what the certificate says is for
-    /// whoever signs it to decide.
+    /// The PKCS#10 request in PEM format. It contains only the common name, because the signer
+    /// decides all other fields.
     pub csr_pem: String,
-    /// The private key, PKCS#8 PEM; it stays where it was made.
+    /// The private key in PKCS#8 PEM format. It never leaves the machine that generated it.
     pub key: Secret,
 }
 
 impl SigningRequest {
-    /// Makes a key and a request for it.
+    /// Generates a private key and a certificate signing request for it.
     ///
     /// # Errors
-    /// If no key can be made.
+    ///
+    /// Fails if key generation fails.
     pub fn generate(common_name: &str) -> Result<Self, PkiError> {
         let pair = key::generate()?;
         let mut params = CertificateParams::default();

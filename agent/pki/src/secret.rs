@@ -1,28 +1,29 @@
-//! Text that must not be printed.
+//! A string type for secrets, which is redacted when printed.
 
 use std::fmt;
 
 use serde::{Deserialize, Deserializer};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-/// A private key, token or other text that must never reach a log, an error or an API answer.
+/// A private key, token or other text that must never appear in a log, an error or an API response.
 ///
-/// It is wiped when dropped, and `Debug` and `Display` say `<redacted>`. There is deliberately no
-/// `Serialize`: whoever writes a secret down calls [`Secret::expose`], which is easy to search for.
+/// The text is zeroed when dropped, and `Debug` and `Display` print `<redacted>`. The type
+/// deliberately lacks `Serialize`: code that stores a secret must call [`Secret::expose`], which is
+/// easy to search for.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct Secret(String);
 
-/// What is shown in place of a secret, everywhere.
+/// The placeholder that all output shows instead of a secret.
 pub const REDACTED: &str = "<redacted>";
 
 impl Secret {
-    /// Takes the text; the caller should not keep a copy.
+    /// Wraps the text as a secret. The caller should not keep a copy.
     #[must_use]
     pub fn new(text: String) -> Self {
         Self(text)
     }
 
-    /// The text itself.
+    /// Returns the secret in plain text.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0

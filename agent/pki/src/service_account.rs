@@ -1,26 +1,27 @@
-//! The key that signs service-account tokens.
+//! The key pair with which Kubernetes signs service account tokens.
 
 use rcgen::{KeyPair, PublicKeyData, SubjectPublicKeyInfo};
 
 use crate::{PkiError, Secret, key};
 
-/// The service-account key pair: `sa.key` and `sa.pub`.
+/// The key pair that signs service account tokens: `sa.key` and `sa.pub`.
 ///
-/// New ones are ECDSA P-256 (tokens are then ES256, which every supported kube-apiserver signs
-/// and verifies); an imported cluster's RSA key works as well.
+/// New keys are ECDSA P-256, which gives ES256 tokens that every supported kube-apiserver can sign
+/// and verify. An imported cluster's RSA key also works.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceAccountKey {
-    /// The private key, PEM as made or as given.
+    /// The private key in PEM format, exactly as it was generated or imported.
     pub key: Secret,
-    /// The public key, PEM (`PUBLIC KEY`).
+    /// The public key, as a PEM `PUBLIC KEY` section.
     pub public_pem: String,
 }
 
 impl ServiceAccountKey {
-    /// A new key pair.
+    /// Generates a new service account key pair.
     ///
     /// # Errors
-    /// If the key cannot be made.
+    ///
+    /// Fails if key generation fails.
     pub fn generate() -> Result<Self, PkiError> {
         let pair = key::generate()?;
         Ok(Self {
@@ -29,10 +30,11 @@ impl ServiceAccountKey {
         })
     }
 
-    /// The pair of a private key in PKCS#8, SEC1 or PKCS#1 PEM.
+    /// Derives the key pair from a PEM private key in PKCS#8, SEC1 or PKCS#1 format.
     ///
     /// # Errors
-    /// If the text holds no such key.
+    ///
+    /// Fails if the text contains no such key.
     pub fn from_pem(key_pem: &Secret) -> Result<Self, PkiError> {
         let pair = key::from_pem(key_pem)?;
         Ok(Self {
@@ -41,7 +43,7 @@ impl ServiceAccountKey {
         })
     }
 
-    /// True if `public_pem` is the public half of this key.
+    /// Whether `public_pem` is the public key of this key pair.
     #[must_use]
     pub fn matches(&self, public_pem: &str) -> bool {
         let bits = |pem: &str| {

@@ -1,4 +1,5 @@
-//! The certificate's fields, filled in one place so that no library default is ever left standing.
+//! Builds the fields of CA and leaf certificates in one place, so that no certificate depends on a
+//! library default.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,10 +11,10 @@ use rcgen::{
 use crate::leaf::{LeafRequest, Lifetime, Usage};
 use crate::{PkiError, random};
 
-/// The last second that X.509 can name: 9999-12-31T23:59:59Z.
+/// The latest time that X.509 can represent, 9999-12-31T23:59:59Z, in Unix seconds.
 const END_OF_TIME: u64 = 253_402_300_799;
 
-/// First and last second of a certificate.
+/// The validity period of a certificate.
 #[derive(Clone, Copy)]
 pub(crate) struct Life {
     pub(crate) not_before: SystemTime,
@@ -21,7 +22,8 @@ pub(crate) struct Life {
 }
 
 impl Life {
-    /// From a little before now, for the given time.
+    /// Returns a validity period from shortly before `now` until `now + lifetime`, or `None` if
+    /// X.509 cannot represent it.
     pub(crate) fn starting(now: SystemTime, lifetime: Duration) -> Option<Self> {
         let life = Self {
             not_before: now.checked_sub(Lifetime::CLOCK_SKEW)?,
@@ -35,8 +37,8 @@ impl Life {
     }
 }
 
-/// The fields of an authority: kubeadm's, with keyEncipherment left out (it means nothing for an
-/// ECDSA key) and cRLSign added.
+/// Builds the parameters of a CA certificate. They match kubeadm's, except that `cRLSign` is added
+/// and `keyEncipherment`, which is meaningless for ECDSA, is omitted.
 pub(crate) fn authority(common_name: &str, life: Life) -> Result<CertificateParams, PkiError> {
     let mut params = base(common_name, life)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -48,7 +50,8 @@ pub(crate) fn authority(common_name: &str, life: Life) -> Result<CertificatePara
     Ok(params)
 }
 
-/// The fields of a leaf. `rsa` says that its key is RSA, which alone can encipher keys.
+/// Builds the parameters of a leaf certificate. `rsa` adds the `keyEncipherment` usage, which
+/// applies only to RSA keys.
 pub(crate) fn leaf(
     request: &LeafRequest,
     life: Life,
@@ -59,7 +62,7 @@ pub(crate) fn leaf(
         problem,
     };
     if request.common_name.is_empty() {
-        return Err(refuse("it has no common name".to_owned()));
+        return Err(refuse("the certificate's common name is empty".to_owned()));
     }
     let mut params = base(&request.common_name, life)?;
     match request.organizations.as_slice() {
@@ -69,14 +72,14 @@ pub(crate) fn leaf(
             .push(DnType::OrganizationName, one.as_str()),
         many => {
             return Err(refuse(format!(
-                "{} organizations; at most one fits",
+                "{} organizations were requested, but a certificate may have at most one",
                 many.len()
             )));
         }
     }
     for name in &request.dns {
         let name = name.as_str().try_into();
-        let name = name.map_err(|error: rcgen::Error| refuse(format!("DNS name: {error}")))?;
+        let name = name.map_err(|error: rcgen::Error| refuse(format!("invalid DNS name: {error}")))?;
         params.subject_alt_names.push(SanType::DnsName(name));
     }
     params
@@ -113,11 +116,13 @@ fn base(common_name: &str, life: Life) -> Result<CertificateParams, PkiError> {
     Ok(params)
 }
 
-/// 126 random bits: RFC 5280 allows 20 positive bytes, browsers' rules ask for 64 bits.
+/// Generates a serial number with 126 random bits. RFC 5280 allows a positive number of up to 20
+/// bytes, and browsers require at least 64 random bits.
 fn serial() -> Result<SerialNumber, PkiError> {
-    let mut bytes: [u8; 16] = random::bytes("a serial number")?;
+    let mut bytes: [u8; 16] = random::bytes("a certificate serial number")?;
     bytes[0] &= 0x7f;
-    // Never zero, and never a byte shorter than said: the first byte is 0x40 to 0x7f.
+    // Keep the first byte between 0x40 and 0x7f, so that the number is never zero and always 16
+    // bytes long.
     bytes[0] |= 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }

@@ -1,4 +1,5 @@
-//! Signatures of releases, by Ed25519: what `openssl pkeyutl -sign -rawin` makes and `openssl pkeyutl -verify -rawin` checks.
+//! Verifies the Ed25519 signatures of releases. The format is that of `openssl pkeyutl -sign
+//! -rawin` and `openssl pkeyutl -verify -rawin`.
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use rustls_pki_types::SubjectPublicKeyInfoDer;
@@ -6,39 +7,40 @@ use rustls_pki_types::pem::PemObject;
 
 use crate::PkiError;
 
-/// The length of one signature.
+/// The length of one Ed25519 signature, in bytes.
 const SIGNATURE: usize = 64;
 
-/// What stands before the 32 bytes of an Ed25519 key (RFC 8410).
+/// The DER prefix before the 32 bytes of an Ed25519 public key (RFC 8410).
 const ED25519_KEY: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
 
-/// Public keys by which something may be signed.
+/// A set of Ed25519 public keys for verifying release signatures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PublicKeys(Vec<Vec<u8>>);
 
-/// A release's manifest with all that says who made it.
+/// A release manifest together with the signatures and keys needed to verify it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Signed {
-    /// What is signed.
+    /// The bytes of the manifest, which the signatures cover.
     pub message: Vec<u8>,
-    /// By one of these keys or more: 64 bytes each, one after the other.
+    /// The concatenated 64-byte signatures of the manifest, by one or more signing keys.
     pub signatures: Vec<u8>,
-    /// PEM: the keys that are in use.
+    /// The list of current signing keys, in PEM format.
     pub keys: Vec<u8>,
-    /// Of the keys, by a root.
+    /// The signatures of the key list, made with root keys.
     pub keys_signatures: Vec<u8>,
 }
 
 impl PublicKeys {
-    /// All that a PEM text has.
+    /// Parses all public keys in the PEM text.
     ///
     /// # Errors
-    /// There is none, or one that is not for Ed25519.
+    ///
+    /// Fails if the text has no key, or has a key that is not Ed25519.
     pub fn read(pem: &[u8]) -> Result<Self, PkiError> {
         let wrong = |problem: String| PkiError::Pem {
-            what: "a key of releases",
+            what: "a release signing key",
             problem,
         };
         let mut keys = Vec::new();
@@ -46,18 +48,18 @@ impl PublicKeys {
             let key = key.map_err(|e| wrong(e.to_string()))?;
             let key = key.strip_prefix(&ED25519_KEY).filter(|key| key.len() == 32);
             keys.push(
-                key.ok_or_else(|| wrong("it is not an Ed25519 key".to_owned()))?
+                key.ok_or_else(|| wrong("the key is not an Ed25519 public key".to_owned()))?
                     .to_vec(),
             );
         }
         if keys.is_empty() {
-            Err(wrong("there is none".to_owned()))
+            Err(wrong("the text contains no public key".to_owned()))
         } else {
             Ok(Self(keys))
         }
     }
 
-    /// Whether one of these keys has made one of the signatures.
+    /// Whether any of `signatures` is a valid signature of `message` by any of these keys.
     #[must_use]
     pub fn have_signed(&self, message: &[u8], signatures: &[u8]) -> bool {
         let by = |key: &Vec<u8>, signature: &[u8]| {
@@ -71,12 +73,15 @@ impl PublicKeys {
 }
 
 impl Signed {
-    /// Returns the message if one of the user's `own` keys signed it, or a key in a list that one of the `roots` signed.
+    /// Verifies the manifest and returns its bytes. The manifest must be signed by one of the
+    /// user's `own` keys, or by a key in a key list that one of the `roots` signed.
     ///
-    /// A list with a serial number below `min_serial` has been replaced, which revokes its keys.
+    /// A key list with a serial number below `min_serial` has been replaced, which revokes its
+    /// keys.
     ///
     /// # Errors
-    /// No trusted key signed the message, or the list cannot be read.
+    ///
+    /// Fails if no trusted key signed the manifest, or the key list cannot be read.
     pub fn by(
         &self,
         roots: &PublicKeys,
@@ -91,22 +96,23 @@ impl Signed {
         }
         if !roots.have_signed(&self.keys, &self.keys_signatures) {
             return Err(refused(
-                "no root that this machine knows has signed its keys",
+                "the release's key list is not signed by a root key that this machine trusts",
             ));
         }
         let serial = serial(&self.keys)
-            .ok_or_else(|| refused("the serial number of its key list is not a number"))?;
+            .ok_or_else(|| refused("the serial number of the release's key list is not a number"))?;
         if serial < min_serial {
             return Err(refused(&format!(
-                "its key list has serial number {serial} and was revoked: this machine requires {min_serial} or higher. \
-                 Use a copy of the release that is signed with a current key"
+                "the release's key list has serial number {serial} and was revoked: this machine \
+                 requires {min_serial} or higher. Use a copy of the release that is signed with a \
+                 current key"
             )));
         }
         if PublicKeys::read(&self.keys)?.have_signed(&self.message, &self.signatures) {
             Ok(&self.message)
         } else {
             Err(refused(
-                "it was changed after it was signed, or signed by a key that is no longer in use",
+                "the release was modified after signing, or was signed with a key that is no longer in use",
             ))
         }
     }

@@ -1,32 +1,34 @@
-//! Whether a medium puts its system onto a disk that has a machine's state already.
+//! Decides whether an installer image reinstalls the OS on a disk that already has a machine's
+//! state. A reinstall keeps that state.
 
 use crate::disks::{Disk, Holds};
 use crate::release::Version;
 
-/// One step of a renewal.
+/// One step of reinstalling the OS on a disk while keeping the machine's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// The boot partition loses its first block: until it is back, the firmware goes on to the medium.
+    /// Erases the first block of the boot partition. Until the block is restored, the firmware
+    /// boots the installer image instead.
     Disable,
-    /// One slot and the rest of the boot partition are written.
+    /// Writes one OS slot and the rest of the boot partition.
     Copy,
-    /// The slot gets its name, and the other loses its own.
+    /// Sets the partition name of the written slot and clears the name of the other slot.
     Name,
-    /// The first block.
+    /// Writes the first block of the boot partition, which makes the disk bootable again.
     Enable,
 }
 
-/// In their order. One that was cut short begins anew.
+/// The steps of a reinstall, in order. An interrupted reinstall starts again from the first step.
 pub const STEPS: [Step; 4] = [Step::Disable, Step::Copy, Step::Name, Step::Enable];
 
 impl Step {
-    /// For the console.
+    /// Returns the progress text that the console shows during this step.
     pub const fn words(self) -> &'static str {
         match self {
-            Self::Disable => "leave the medium in",
+            Self::Disable => "do not remove the installer image",
             Self::Copy => "copying",
             Self::Name => "naming partitions",
-            Self::Enable => "boot loader",
+            Self::Enable => "writing the boot loader",
         }
     }
 }
@@ -34,28 +36,28 @@ impl Step {
 /// What a disk's state partition records about its two slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SlotHistory {
-    /// The version that the last finished trial left running.
+    /// The OS version that was running when the last trial boot ended.
     pub kept: Option<Version>,
-    /// The version that was last written to a slot, unless it is being tried.
+    /// The OS version that was last written to a slot, unless its trial boot is in progress.
     pub staged: Option<Version>,
-    /// The lowest version that the machine accepts.
+    /// The lowest OS version that the machine accepts.
     pub floor: Version,
 }
 
-/// Returns the one disk that has an installed machine.
+/// Returns the disk that contains an installed machine, if any. Fails if several disks do.
 pub fn installed(disks: &[Disk]) -> Result<Option<&Disk>, String> {
     let mut machines = disks.iter().filter(|disk| disk.holds.is_machine());
     match (machines.next(), machines.next()) {
         (Some(disk), Some(other)) => Err(format!(
-            "{} and {} both have an installed machine: take one out",
+            "disks {} and {} both contain an installed machine: detach one of them",
             disk.path, other.path
         )),
         (disk, _) => Ok(disk),
     }
 }
 
-/// Whether an installer image of version `medium` reinstalls the system on this disk. Without
-/// `downgrade`, an image that is left in a machine never takes it back to an earlier version.
+/// Whether an installer image of version `image_version` should reinstall the OS on this disk.
+/// Without `downgrade`, an image that was left in a machine never installs an earlier version.
 pub fn due(
     disk: &Disk,
     history: SlotHistory,
@@ -67,7 +69,8 @@ pub fn due(
         Some(has) if has == medium => Ok(!boots),
         Some(has) if has > medium && !downgrade && boots => Ok(false),
         Some(has) if has > medium && !downgrade => Err(format!(
-            "{path} has version {has}, and this medium {medium}: take one of {has} or later, or make it with --downgrade"
+            "{path} has version {has}, but this installer image has the older version {medium}: \
+             use an image of {has} or later, or create the image with --downgrade"
         )),
         _ if medium < history.floor => Err(format!(
             "cannot install version {medium} on {path}: the minimum allowed version is {}",
@@ -77,9 +80,10 @@ pub fn due(
     }
 }
 
-/// Returns the version that the disk runs, ignoring one that was only staged or that failed.
+/// Returns the OS version that the disk boots, ignoring a version that was only staged or that
+/// failed.
 fn current_version(disk: &Disk, history: SlotHistory) -> Option<Version> {
-    // Before there were releases a system was called by a digest.
+    // Slots from before versioned releases are named after a digest, and are skipped.
     let names = disk.parts.iter().map(|part| &part.name);
     let slots = names.filter_map(|name| name.strip_prefix("usr-")?.parse::<Version>().ok());
     let rank = |slot: &Version| {

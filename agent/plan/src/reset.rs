@@ -1,34 +1,36 @@
-//! What a reset destroys, and what speaks against it.
+//! Computes which data a machine reset erases, and the reasons to refuse the reset.
 
 use machine_config::DiskSelector;
 use serde::{Deserialize, Serialize};
 
 use crate::disks::{self, Disk, IN_USE};
 
-/// What is wiped beside the state partition, which always is. The default destroys least.
+/// The data that a reset wipes in addition to the state partition, which is always wiped. The
+/// default value wipes nothing extra.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wipe {
-    /// etcd's partition. The machine leaves its cluster before.
+    /// Whether to wipe etcd's partition. If so, the machine leaves the etcd cluster first.
     pub etcd: bool,
-    /// Whole disks.
+    /// The additional disks to wipe entirely.
     pub disks: Vec<DiskId>,
-    /// Whether signatures and partitions go, and the rest is not overwritten.
+    /// Whether to erase only file system signatures and partition tables, without overwriting the
+    /// data.
     pub quick: bool,
 }
 
-/// By what a disk is found after a restart, which may give its device to another.
+/// Identifies a disk across a reboot, after which its device name may belong to another disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskId {
-    /// Its serial number; this or the next may be empty.
+    /// The disk's serial number. Either this or `wwn` may be empty.
     pub serial: String,
-    /// Its world wide name.
+    /// The disk's World Wide Name (WWN).
     pub wwn: String,
-    /// Its size.
+    /// The disk's size in bytes.
     pub bytes: u64,
 }
 
 impl DiskId {
-    /// That of a disk.
+    /// Returns the identifier of `disk`.
     pub fn of(disk: &Disk) -> Self {
         Self {
             serial: disk.serial.clone(),
@@ -37,7 +39,8 @@ impl DiskId {
         }
     }
 
-    /// Identifies the disk in a dry run's answer, and in the confirmation that repeats that answer.
+    /// Returns the text that identifies the disk in the response to a dry run. The client sends
+    /// this text back to confirm the reset.
     pub fn token(&self) -> String {
         format!(
             "serial={:?} wwn={:?} bytes={}",
@@ -45,7 +48,8 @@ impl DiskId {
         )
     }
 
-    /// The disk, where it can be told from all others.
+    /// Returns the disk with this identifier, or `None` unless exactly one disk matches. A disk
+    /// with neither a serial number nor a WWN never matches.
     pub fn find<'a>(&self, disks: &'a [Disk]) -> Option<&'a Disk> {
         let named = !self.serial.is_empty() || !self.wwn.is_empty();
         let mut found = disks.iter().filter(|disk| named && Self::of(disk) == *self);
@@ -53,27 +57,27 @@ impl DiskId {
     }
 }
 
-/// How much is asked for; each includes those before it.
+/// How much data a reset wipes. Each scope includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// The state partition.
+    /// Wipes only the state partition.
     State,
-    /// etcd's data.
+    /// Also wipes etcd's data.
     Etcd,
-    /// All local disks.
+    /// Also wipes all local disks.
     Everything,
 }
 
-/// A machine's disks.
+/// The facts about a machine's disks that are needed to plan a reset.
 #[derive(Debug, Clone, Default)]
 pub struct Storage {
-    /// All of them.
+    /// All disks attached to the machine.
     pub disks: Vec<Disk>,
-    /// The device of the state partition.
+    /// The device path of the state partition.
     pub state: String,
-    /// The disk that the config has etcd's data on, where that is not the system's.
+    /// The config's selector for the disk with etcd's data, unless that data is on the system disk.
     pub etcd: Option<DiskSelector>,
-    /// Why the next start could not be told what to wipe.
+    /// The reason why the wipe request cannot be passed to the next boot, if there is one.
     pub unfit: Option<String>,
     /// The devices of the disks that a CSI driver has mounted or mapped for pods.
     pub pod_volumes: Vec<String>,
@@ -81,51 +85,55 @@ pub struct Storage {
     pub has_seed: bool,
 }
 
-/// What a reset would do, in lines for a person.
+/// The preview of a reset: what it wipes and keeps, and why it is refused, as lines for the
+/// operator.
 #[derive(Debug, Default)]
 pub struct Loss {
-    /// For the order.
+    /// The wipe targets to store in the reset operation.
     pub wipe: Wipe,
-    /// What goes.
+    /// Descriptions of the data that the reset erases.
     pub lost: Vec<String>,
-    /// What stays.
+    /// Descriptions of the data that the reset keeps.
     pub kept: Vec<String>,
-    /// Why it is not done.
+    /// The reasons why the reset is refused. Empty if the reset is allowed.
     pub refused: Vec<String>,
-    /// What the operator should know before confirming.
+    /// Warnings to show before the operator confirms the reset.
     pub warnings: Vec<String>,
 }
 
 impl Loss {
-    /// Refuses the reset if it would wipe a disk that is not among the `confirmed` [tokens](DiskId::token).
+    /// Refuses the reset if it would wipe a disk that is not among the `confirmed`
+    /// [tokens](DiskId::confirmation_token).
     pub fn require_confirmed(&mut self, confirmed: &[String]) {
         let tokens = self.wipe.disks.iter().map(DiskId::token);
         self.refused.extend(tokens.filter(|token| !confirmed.contains(token)).map(|token| {
-            format!("a disk has appeared since the list was confirmed ({token}): run the command again to see the new list")
+            format!("a disk has appeared since you confirmed the list of disks to wipe ({token}): run the command again to see the new list")
         }));
     }
 }
 
-/// `named`: further disks, by serial number or world wide name.
+/// Computes what a reset with this scope erases and keeps. `named` lists additional disks to wipe,
+/// by serial number or WWN.
 pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
     let (mut loss, all) = (Loss::default(), &storage.disks);
     loss.wipe.etcd = scope >= Scope::Etcd;
     loss.refused.extend(storage.unfit.clone());
     loss.warnings.extend(storage.has_seed.then(|| {
-        "a device labelled cidata is attached: after the reset the machine takes its first config from there, unless you detach or wipe the device".to_owned()
+        "a NoCloud seed (a device labelled cidata) is attached: after the reset the machine reads \
+         its first config from that device, unless you detach or wipe it".to_owned()
     }));
     let own = all
         .iter()
         .find(|disk| disk.parts.iter().any(|part| part.path == storage.state));
-    let on = own.map_or_else(|| "the system's disk".to_owned(), shown);
+    let on = own.map_or_else(|| "the system disk".to_owned(), shown);
     loss.lost.push(format!(
-        "configs, keys, logs, containers and local backups of etcd, on {on}"
+        "configs, keys, logs, containers and local etcd backups on {on}"
     ));
     if loss.wipe.etcd {
-        loss.lost.push(format!("etcd's partition, on {on}"))
+        loss.lost.push(format!("the etcd partition on {on}"))
     } else {
         loss.kept
-            .push("etcd's data, and the machine's place in its cluster".to_owned())
+            .push("etcd data and the machine's cluster membership".to_owned())
     }
     let is = |disk: &Disk, name: &str| {
         [&disk.serial, &disk.wwn]
@@ -138,7 +146,7 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
             || (loss.wipe.etcd && storage.etcd.is_some()))
     {
         loss.refused.push(
-            "cannot tell the system's disk from others: machinectl logs machined says why"
+            "cannot identify the system disk; for the reason, run: machinectl logs machined"
                 .to_owned(),
         );
         return loss;
@@ -149,11 +157,11 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
                 .refused
                 .push(format!("no disk has the serial number or WWN {name:?}")),
             [disk] if Some(disk) == own => loss.refused.push(format!(
-                "{name} is the system's disk, which keeps the system: leave it out"
+                "disk {name} is the system disk, and a reset keeps the OS on it: remove it from the disks to wipe"
             )),
             [_] => {}
             ref several => loss.refused.push(format!(
-                "several disks are called {name}: name one by its WWN ({})",
+                "several disks have the identifier {name}: select one by its WWN ({})",
                 several
                     .iter()
                     .map(|disk| disk.wwn.as_str())
@@ -168,7 +176,7 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
         .and_then(|wish| disks::one(all, wish).ok());
     if loss.wipe.etcd && storage.etcd.is_some() && etcds.is_none() {
         loss.kept
-            .push("the disk of etcd's volume, which is not found".to_owned());
+            .push("the disk of the etcd volume, because that disk was not found".to_owned());
     }
     for disk in all.iter().filter(|disk| Some(*disk) != own) {
         let foreign = disk.unusable.filter(|why| *why != IN_USE);
@@ -181,23 +189,24 @@ pub fn loss(storage: &Storage, scope: Scope, named: &[String]) -> Loss {
         let id = DiskId::of(disk);
         let against = match id.find(all) {
             None => Some(
-                "it has no serial number or WWN of its own, and could be taken for another after the restart. \
-                 Give the disk a serial number in the hypervisor, or keep its data with --wipe state",
+                "the disk has no unique serial number or WWN, so it could be confused with \
+                 another disk after the reboot. Give the disk a serial number in the hypervisor, \
+                 or keep its data with --wipe state",
             ),
             Some(_) if of_etcd && !loss.wipe.etcd => {
-                Some("it has etcd's data, which this scope keeps")
+                Some("the disk holds etcd data, which the selected --wipe scope keeps")
             }
             Some(_) => foreign,
         };
         match (meant, against) {
-            (false, _) if of_pod => loss.kept.push(format!("{}, a pod's volume", shown(disk))),
+            (false, _) if of_pod => loss.kept.push(format!("{}, used as a pod volume", shown(disk))),
             (false, _) => loss.kept.push(shown(disk)),
             (true, Some(why)) => loss
                 .refused
                 .push(format!("cannot wipe {}: {why}", shown(disk))),
             (true, None) => {
-                let owner = if of_pod { ", a pod's volume" } else { "" };
-                loss.lost.push(format!("all of {}{owner}", shown(disk)));
+                let owner = if of_pod { ", used as a pod volume" } else { "" };
+                loss.lost.push(format!("all data on {}{owner}", shown(disk)));
                 loss.wipe.disks.push(id);
             }
         }

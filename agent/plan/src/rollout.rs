@@ -1,5 +1,8 @@
-//! A whole cluster goes to one version. The record says how far each machine is; one control plane, the leader, asks the machines, has
-//! [`step`] plan, writes the record unless it has changed meanwhile, and only then gives orders (docs/decisions/0024).
+//! Plans a rollout, which upgrades a whole cluster to one version.
+//!
+//! The rollout record stores each machine's progress. One control plane, the leader, queries the
+//! machines, calls [`plan_rollout`], and writes the record unless someone else has changed it. Only
+//! after that write does the leader send requests to the machines (docs/decisions/0024).
 
 mod begin;
 mod follow;

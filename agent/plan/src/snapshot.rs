@@ -1,4 +1,5 @@
-//! etcd's snapshots: a database and, at its end, the SHA-256 of it.
+//! Verifies and inspects etcd snapshots. A snapshot is a database followed by the SHA-256 digest of
+//! that database.
 
 mod database;
 mod encrypted;
@@ -8,22 +9,22 @@ pub use encrypted::{Encrypted, encrypted};
 use sha2::{Digest, Sha256};
 pub use versions::{DataVersions, data_versions};
 
-/// The length of the digest at the end.
+/// The length in bytes of the SHA-256 digest at the end of a snapshot.
 const DIGEST: usize = 32;
 
-/// A snapshot that is being received.
+/// Verifies the trailing checksum of an etcd snapshot while the snapshot is streamed.
 #[derive(Default)]
 pub struct Checked {
     whole: Sha256,
-    /// Without what may be the digest.
+    /// The hash of all bytes received so far except `tail`.
     hash: Sha256,
-    /// What may be the digest.
+    /// The last bytes received, which are the trailing digest if the stream ends here.
     tail: Vec<u8>,
     size: u64,
 }
 
 impl Checked {
-    /// The next part, of any length.
+    /// Adds the next chunk of the snapshot. Chunks may have any length.
     pub fn push(&mut self, part: &[u8]) {
         self.size += part.len() as u64;
         self.whole.update(part);
@@ -33,20 +34,20 @@ impl Checked {
         self.tail.drain(..sure);
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes received so far.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// The whole file's SHA-256, hexadecimal, as `sha256sum` prints it; only if the digest at its end is that of
-    /// what came before it.
+    /// Checks the snapshot's trailing digest, and returns the SHA-256 of the whole file in
+    /// hexadecimal, as `sha256sum` prints it.
     pub fn finish(self) -> Result<String, String> {
         let digest = self.hash.finalize();
         if self.size > DIGEST as u64 && self.tail[..] == digest[..] {
             Ok(data_encoding::HEXLOWER.encode(&self.whole.finalize()))
         } else {
             Err(format!(
-                "the {} bytes that came are no whole snapshot",
+                "the etcd snapshot is incomplete or corrupt: the checksum of the {} bytes received does not match",
                 self.size
             ))
         }

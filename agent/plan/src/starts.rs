@@ -1,8 +1,10 @@
-//! What the boot loader may start: one small entry for each start that has to prove itself, be it another version, the one before or
-//! other arguments for the kernel. The newest comes first, the one before is known to be good, and going back is its turn.
+//! Models the systemd-boot entries that the agent writes. Each trial boot gets its own entry,
+//! whether it tests a new version, the previous version or new kernel arguments. The newest entry
+//! boots first, and a rollback boots the previous entry, which is known to be good.
 //!
-//! systemd-boot counts tries in the entry's name, `+LEFT-DONE`, before it starts one; whose last try is used up comes last. An entry
-//! without a count is kept. Kernel images that it finds by itself come after all of these.
+//! Before it boots an entry, systemd-boot updates the counter in the file name, `+LEFT-DONE`. An
+//! entry with no tries left sorts last, and an entry without a counter is known to be good. Kernel
+//! images that systemd-boot discovers automatically sort after all entries.
 
 use std::fmt::Write;
 
@@ -10,70 +12,74 @@ use serde::{Deserialize, Serialize};
 
 use crate::release::Version;
 
-/// How often the boot loader tries one that does not get as far as the agent.
+/// How many times the boot loader tries an entry whose boot does not reach the agent.
 const TRIES: u32 = 3;
 
-/// From which start on it has no others but those that are left. The last one has one digit, too: see [`Start::name`].
+/// The number of boots after which an entry's tries are no longer restored. This keeps the counter
+/// at one digit: see [`BootEntry::file_name`].
 const STARTS: u32 = 7;
 
 const NAME: &str = "machined-";
 const END: &str = ".conf";
 
-/// Stands between the kernel image's own arguments and a config's.
+/// The kernel argument that separates the kernel image's own arguments from those that the config
+/// adds.
 pub const MARK: &str = "machined.arguments";
 
-/// Whether a start is known to be good.
+/// Whether a boot entry is known to be good, or how many boot attempts it has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
-    /// It was.
+    /// The entry passed its trial boot.
     Kept,
-    /// The boot loader has so many tries left, and has begun so many.
+    /// The entry has not passed a trial boot, and the boot loader counts its attempts.
     Tried {
-        /// At 0 it is not started any more.
+        /// The number of attempts left. At 0 the entry is no longer booted.
         left: u32,
-        /// This one included, while it runs.
+        /// The number of attempts made, including the current boot.
         done: u32,
     },
 }
 
-/// Who answered before, and has to again.
+/// The gateways and peers that responded on the network. After a change, those that responded
+/// before must respond again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Heard {
-    /// A gateway, for IPv4.
+    /// Whether an IPv4 gateway responded.
     pub ipv4: bool,
-    /// The same for IPv6.
+    /// Whether an IPv6 gateway responded.
     pub ipv6: bool,
-    /// Another control plane.
+    /// Whether another control plane responded.
     pub control_plane: bool,
 }
 
-/// What is started.
+/// The kernel image and arguments that a boot entry boots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct What {
-    /// The kernel image, from the partition's root on: `EFI/machined/1.2.0.efi`.
+    /// The path of the kernel image, relative to the root of the EFI system partition, such as
+    /// `EFI/machined/1.2.0.efi`.
     pub image: String,
-    /// Its version, where it is another one that is tried.
+    /// The image's OS version, if the entry is the trial boot of a different version.
     pub version: Option<Version>,
-    /// All of the kernel's arguments, where a config adds to the image's own.
+    /// The complete kernel command line, if the config adds arguments to the image's own.
     pub arguments: Option<String>,
 }
 
-/// One entry.
+/// A systemd-boot entry that the agent manages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Start {
-    /// Greater ones come first.
+    /// The entry's sequence number. The boot loader prefers higher numbers.
     pub number: u32,
-    /// Whether it is good.
+    /// Whether the entry is known to be good, or how many attempts it has left.
     pub proof: Proof,
-    /// What it starts.
+    /// The kernel image and arguments to boot.
     pub what: What,
-    /// For its trial.
+    /// The gateways and peers that must respond for the trial boot to pass.
     pub heard: Heard,
 }
 
 impl Start {
-    /// One that is to be tried, before all of those.
+    /// Creates an entry for a trial boot that the boot loader prefers to all `entries`.
     pub fn next(there: &[Self], what: What, heard: Heard) -> Self {
         let number = there.iter().map(|start| start.number).max();
         Self {
@@ -87,8 +93,8 @@ impl Start {
         }
     }
 
-    /// The file's name. Numbers have six digits, so that names of entries that are tried are equally long: FAT then has room for the
-    /// next one where the last was.
+    /// Returns the entry's file name. The number has six digits so that all counted names have the
+    /// same length, which lets FAT reuse the directory slot when the file is renamed.
     pub fn name(&self) -> String {
         let count = match self.proof {
             Proof::Kept => String::new(),
@@ -97,7 +103,7 @@ impl Start {
         format!("{NAME}{:06}{count}{END}", self.number)
     }
 
-    /// What stands in it.
+    /// Returns the contents of the entry's file.
     pub fn text(&self) -> String {
         let mut text = "# heard:".to_owned();
         for (is, word) in [
@@ -112,7 +118,8 @@ impl Start {
         if let Some(version) = self.what.version {
             let _ = write!(text, "\n# version: {version}");
         }
-        // `0` comes before what images call themselves, and `version` puts the greatest number first.
+        // Sort key `0` precedes the sort keys of kernel images, and `version` makes the highest
+        // number sort first.
         let _ = write!(
             text,
             "\ntitle machined, start {0}\nsort-key 0\nversion {0}\nuki /{1}\n",
@@ -124,7 +131,8 @@ impl Start {
         text
     }
 
-    /// An entry of ours, by its name and what stands in it; none for others, and for damaged ones.
+    /// Parses a boot entry from its file name and contents. Returns `None` if the entry is corrupt
+    /// or was not written by the agent.
     pub fn read(name: &str, text: &str) -> Option<Self> {
         let (number, proof) = named(name)?;
         let line = |key: &str| {
@@ -150,17 +158,17 @@ impl Start {
         })
     }
 
-    /// Whether it is not known yet that it is good.
+    /// Whether the entry is still on trial and has boot attempts left.
     pub fn is_try(&self) -> bool {
         matches!(self.proof, Proof::Tried { left: 1.., .. })
     }
 
-    /// Whether it was tried in vain.
+    /// Whether the entry has no boot attempts left, so that the boot loader skips it.
     pub fn is_refused(&self) -> bool {
         matches!(self.proof, Proof::Tried { left: 0, .. })
     }
 
-    /// The same, known to be good.
+    /// Returns a copy of the entry that is marked as known to be good.
     #[must_use]
     pub fn kept(&self) -> Self {
         Self {
@@ -169,8 +177,9 @@ impl Start {
         }
     }
 
-    /// The same with all tries that it had, for this one got as far as the agent: a site's power may go again and again. Not without
-    /// end, for a version may end the machine each time.
+    /// Returns a copy of the entry with its boot attempts restored. This is done when a boot
+    /// reaches the agent, so that repeated power failures do not cause a rollback. It stops after
+    /// `MAX_BOOTS_WITH_RESET` boots, because the new version may itself crash the machine.
     #[must_use]
     pub fn given_back(&self) -> Self {
         let proof = match self.proof {
@@ -183,7 +192,8 @@ impl Start {
         }
     }
 
-    /// How often it was started.
+    /// Returns how many times the boot loader has tried the entry. A good entry has no counter and
+    /// returns 0.
     pub fn begun(&self) -> u32 {
         match self.proof {
             Proof::Kept => 0,
@@ -191,7 +201,7 @@ impl Start {
         }
     }
 
-    /// The same, never to be started again.
+    /// Returns a copy of the entry with no attempts left, so that it is never booted again.
     #[must_use]
     pub fn refused(&self) -> Self {
         let proof = Proof::Tried {
@@ -205,12 +215,13 @@ impl Start {
     }
 }
 
-/// Which of our entries a name is of, whatever has been counted since.
+/// Returns the entry number in a boot entry's file name, ignoring its try counter. Returns `None`
+/// if the name is not one of the agent's.
 pub fn number(name: &str) -> Option<u32> {
     named(&name.to_ascii_lowercase()).map(|(number, _)| number)
 }
 
-/// Number and count of a name.
+/// Parses a boot entry's file name into its number and its try counter.
 fn named(name: &str) -> Option<(u32, Proof)> {
     let rest = name.strip_prefix(NAME)?.strip_suffix(END)?;
     let (number, count) = match rest.split_once('+') {
@@ -230,13 +241,15 @@ fn named(name: &str) -> Option<(u32, Proof)> {
     Some((number.parse().ok()?, proof))
 }
 
-/// What the boot loader starts of these; none: it finds an image by itself.
+/// Returns the entry that the boot loader will boot next. With `None`, the boot loader falls back
+/// to a kernel image that it discovers automatically.
 pub fn first(there: &[Start]) -> Option<&Start> {
     let good = there.iter().filter(|start| !start.is_refused());
     good.max_by_key(|start| start.number)
 }
 
-/// What a config has added to an image's arguments, as far as it has proved itself: that goes along with another version.
+/// Returns the kernel arguments that the config added in the newest good entry for `image`. An
+/// upgrade carries them over to the new version.
 pub fn added<'a>(there: &'a [Start], image: &str) -> &'a str {
     let kept = |start: &&Start| start.proof == Proof::Kept && start.what.image == image;
     let newest = there.iter().filter(kept).max_by_key(|start| start.number);
@@ -245,7 +258,8 @@ pub fn added<'a>(there: &'a [Start], image: &str) -> &'a str {
     added.map_or("", |(_, added)| added.trim())
 }
 
-/// Those that are of no use once one is kept: older ones of the same image, which would only start it with other arguments.
+/// Returns the entries that are obsolete once `kept` is marked good: older entries for the same
+/// image, which differ only in their kernel arguments.
 pub fn outdated<'a>(there: &'a [Start], kept: &Start) -> Vec<&'a Start> {
     let older = |start: &&Start| start.number < kept.number && start.what.image == kept.what.image;
     there.iter().filter(older).collect()

@@ -1,5 +1,6 @@
-//! Evidence about a start that is tried: another version, or other arguments for the kernel. Only what the machine could do
-//! before the restart counts against it, and what depends on others only while those are heard.
+//! Compares a machine's health during a trial boot of a new version or new kernel arguments with
+//! its health before the reboot. Only what worked before is required, and components that depend on
+//! other machines count only while those machines respond.
 
 mod health;
 
@@ -13,26 +14,28 @@ pub use self::health::{
 use crate::judge::Evidence;
 use crate::starts::Heard;
 
-/// What a machine does.
+/// The units, servers and network peers that work on a machine at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Works {
-    /// Who is heard.
+    /// The gateways and peers that respond on the network.
     #[serde(default)]
     pub heard: Heard,
-    /// Units of systemd that run.
+    /// The names of the running systemd units.
     pub units: BTreeSet<String>,
-    /// Whether its API server and its etcd listen, by their names: they need others of the cluster.
+    /// The names of the local servers, etcd and the API server, that are listening. These depend on
+    /// other machines of the cluster.
     pub serves: BTreeSet<String>,
     /// The components whose health endpoint reports success. Older agents do not record this.
     ///
-    /// New checks belong here. An older agent reads this record after a rollback, and would wait
-    /// in vain for any name in `units` or `serves` that it does not know.
+    /// Add new checks here. An older agent reads this record after a rollback, and would wait
+    /// forever for any name in `units` or `serves` that it does not know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy: Option<BTreeSet<String>>,
 }
 
 impl Works {
-    /// What it shows, beside what the machine did before.
+    /// Compares this snapshot with the one from `before` the reboot, and returns the evidence for
+    /// the trial.
     pub fn evidence(&self, before: &Self) -> Evidence {
         let units: Vec<_> = before
             .units
@@ -42,28 +45,30 @@ impl Works {
         let server = before.serves.difference(&self.serves).next();
         match (units.as_slice(), self.heard.evidence(before.heard), server) {
             ([], Evidence::Works, Some(server)) => {
-                Evidence::Fails(format!("{server} does not answer"))
+                Evidence::Fails(format!("{server} is not responding"))
             }
-            // Without the others etcd has no quorum, and the API server no etcd.
+            // Server failures are ignored while peers are unreachable, because etcd then has no
+            // quorum and the API server has no etcd.
             ([], heard, _) => heard,
-            ([unit], ..) => Evidence::Fails(format!("{unit} does not run")),
-            (several, ..) => Evidence::Fails(format!("{} do not run", several.join(", "))),
+            ([unit], ..) => Evidence::Fails(format!("systemd unit {unit} is not running")),
+            (several, ..) => Evidence::Fails(format!("these systemd units are not running: {}", several.join(", "))),
         }
     }
 }
 
 impl Heard {
-    /// Whether any neighbour answers.
+    /// Whether any gateway or other control plane responds.
     pub const fn any(self) -> bool {
         self.ipv4 || self.ipv6 || self.control_plane
     }
 
-    /// What it shows, beside the neighbours that answered before.
+    /// Compares the responding gateways and peers with those from `before` the change, and returns
+    /// the evidence for the trial.
     pub fn evidence(self, before: Self) -> Evidence {
         let silent = match () {
-            () if before.ipv4 && !self.ipv4 => "no IPv4 gateway answers",
-            () if before.ipv6 && !self.ipv6 => "no IPv6 gateway answers",
-            () if before.control_plane && !self.control_plane => "no other control plane answers",
+            () if before.ipv4 && !self.ipv4 => "no IPv4 gateway is responding",
+            () if before.ipv6 && !self.ipv6 => "no IPv6 gateway is responding",
+            () if before.control_plane && !self.control_plane => "no other control plane is responding",
             () => return Evidence::Works,
         };
         Evidence::Silence(silent.to_owned())

@@ -1,4 +1,5 @@
-//! What of a config is in effect from the next boot on: what the kernel keeps of an earlier one, and what it is only told when it starts.
+//! Finds the config changes that take full effect only after a reboot, such as kernel state left by
+//! an earlier config and new kernel arguments.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -7,12 +8,12 @@ use machine_config::MachineConfig;
 
 use crate::render;
 
-/// A setting that waits for the next boot.
+/// A config setting that takes full effect only after the next reboot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UntilBoot {
-    /// Its path in the config.
+    /// The path of the setting in the config, such as `machine.sysctls`.
     pub field: &'static str,
-    /// What is so until then.
+    /// A description of the machine's state until the reboot.
     pub what: String,
 }
 
@@ -22,16 +23,17 @@ impl Display for UntilBoot {
     }
 }
 
-/// What this boot began with.
+/// The facts that were fixed when the machine booted.
 #[derive(Debug, Default)]
 pub struct Booted<'a> {
-    /// The kernel's arguments that are a config's.
+    /// The kernel arguments of the current boot that came from a config.
     pub arguments: &'a [&'a str],
-    /// The machine's memory in kB, where it is known.
+    /// The machine's total memory in kB, if known.
     pub memory: Option<u64>,
 }
 
-/// `earlier`: what was in force in this boot before `now`.
+/// Returns the settings of the config `active` that need a reboot. `earlier` lists the configs that
+/// were active before it in this boot.
 #[must_use]
 pub fn until_boot(
     earlier: &[&MachineConfig],
@@ -46,24 +48,24 @@ pub fn until_boot(
         were.into_iter().filter(|one| !are.contains(one)).collect()
     };
     for name in left(&|config| render::sysctl_names(config, booted.memory)) {
-        say("machine.sysctls", format!("{name} keeps its value"));
+        say("machine.sysctls", format!("sysctl {name} keeps its current value until the next reboot"));
     }
     for module in left(&render::module_names) {
-        say("machine.kernelModules", format!("{module} stays loaded"));
+        say("machine.kernelModules", format!("kernel module {module} stays loaded until the next reboot"));
     }
     for place in left(&mounted) {
-        say("machine.volumes", format!("{place} stays mounted"));
+        say("machine.volumes", format!("volume {place} stays mounted until the next reboot"));
     }
     for rule in left(&|config| config.hardware().udev_rules.clone()) {
-        let what = format!("devices keep what they have by {rule}");
+        let what = format!("devices keep the effects of the removed udev rule until the next reboot: {rule}");
         say("machine.udevRules", what);
     }
     for name in left(&certified) {
-        let what = format!("the API server's certificate has {name} still");
+        let what = format!("the API server's certificate still includes {name} until the next reboot");
         say("cluster.apiServer.certSANs", what);
     }
     if !now.node_load_balancer() && earlier.iter().any(|config| config.node_load_balancer()) {
-        let what = "this node's programs still ask its load balancer".to_owned();
+        let what = "this node's components keep using the local load balancer until the next reboot".to_owned();
         say("cluster.nodeLoadBalancer", what);
     }
     let arguments = &now.hardware().kernel_arguments;
@@ -74,7 +76,7 @@ pub fn until_boot(
         };
         say(
             "machine.kernelArguments",
-            format!("the kernel was started with {shown}"),
+            format!("the running kernel was booted with these extra arguments: {shown}"),
         );
     }
     all

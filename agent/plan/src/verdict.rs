@@ -1,40 +1,40 @@
-//! What a stage has to say after one look.
+//! The result types of planning: a verdict for each stage, and the plan that combines them.
 
 use serde::Serialize;
 
 use crate::action::Action;
 use crate::stages::Stage;
 
-/// A stage's verdict.
+/// The result of planning one stage in one reconcile pass.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "verdict", rename_all = "kebab-case")]
 pub enum Verdict {
-    /// All is as desired.
+    /// The stage is in its desired state.
     Settled,
-    /// These effects, in this order; the rest of the list is dropped at the
-    /// first failure and the next look plans anew.
+    /// The stage needs these actions, in order. At the first failure the remaining actions are
+    /// dropped, and the next reconcile pass plans again.
     Act {
-        /// Never empty.
+        /// The actions to run. The list is never empty.
         actions: Vec<Action>,
     },
-    /// Nothing can be done now; somebody or something else has to.
+    /// The stage cannot act now, and waits for time to pass, another machine or an operator.
     Blocked {
-        /// Of which kind it is, for programs.
+        /// The machine-readable category of the reason.
         cause: Cause,
-        /// Why.
+        /// A human-readable explanation of why the stage is blocked.
         reason: String,
-        /// What would help, if anything is known to.
+        /// A hint about what the operator can do, if anything is known to help.
         next_step: Option<String>,
     },
-    /// A stage that this one needs is not settled.
+    /// The stage was not planned, because a stage that it depends on is not settled.
     Held {
-        /// That stage.
+        /// The dependency that is not settled.
         by: Stage,
     },
 }
 
 impl Verdict {
-    /// Settled if there is nothing to do.
+    /// Returns a verdict that runs `actions`, or `Settled` if the list is empty.
     pub fn act(actions: Vec<Action>) -> Self {
         if actions.is_empty() {
             Self::Settled
@@ -43,7 +43,7 @@ impl Verdict {
         }
     }
 
-    /// Blocked without advice: it is only a matter of time.
+    /// Returns a `Blocked` verdict that is expected to clear without an operator's action.
     pub fn wait(reason: impl Into<String>) -> Self {
         Self::Blocked {
             cause: Cause::Waits,
@@ -52,7 +52,7 @@ impl Verdict {
         }
     }
 
-    /// Blocked with advice.
+    /// Returns a `Blocked` verdict that needs an operator, with a hint about what to do.
     pub fn blocked(reason: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self::Blocked {
             cause: Cause::NeedsHelp,
@@ -61,7 +61,8 @@ impl Verdict {
         }
     }
 
-    /// Blocked until somebody says which machine begins.
+    /// Returns a `Blocked` verdict that lasts until an operator bootstraps the cluster on one
+    /// machine.
     pub fn unbegun(reason: impl Into<String>, next_step: impl Into<String>) -> Self {
         Self::Blocked {
             cause: Cause::NeedsBootstrap,
@@ -71,20 +72,21 @@ impl Verdict {
     }
 }
 
-/// What a blocked stage waits for. Words are for ever, sentences are not.
+/// The category of what a blocked stage waits for. Unlike messages, these values are stable across
+/// versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// Time, or another machine.
+    /// The stage waits for time to pass or for another machine.
     Waits,
-    /// Somebody who does the next step.
+    /// The stage waits for an operator to carry out the suggested next step.
     NeedsHelp,
-    /// The order to begin a cluster.
+    /// The stage waits for `machinectl bootstrap`.
     NeedsBootstrap,
 }
 
 impl Cause {
-    /// Its word.
+    /// Returns the cause's stable name in status output.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -95,22 +97,22 @@ impl Cause {
     }
 }
 
-/// One verdict per stage, in the stages' order.
+/// The result of planning one reconcile pass: a verdict for each stage.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Plan {
-    /// Every stage exactly once.
+    /// Each stage with its verdict, exactly once and in planning order.
     pub stages: Vec<(Stage, Verdict)>,
 }
 
 impl Plan {
-    /// Whether nothing is left to do or to wait for.
+    /// Whether every stage is settled, so that nothing is left to do or to wait for.
     pub fn settled(&self) -> bool {
         self.stages
             .iter()
             .all(|(_, verdict)| *verdict == Verdict::Settled)
     }
 
-    /// A stage's verdict.
+    /// Returns the verdict of `stage`.
     pub fn verdict(&self, stage: Stage) -> Option<&Verdict> {
         self.stages
             .iter()

@@ -1,6 +1,6 @@
-//! YAML into JSON values, with the meaning that `kubectl apply` gives it: manifests are written
-//! for that. So `no` and `0644` are what YAML 1.1 makes of them, and anchors, aliases and merge
-//! keys work.
+//! Parses YAML into JSON values in the same way as `kubectl apply`, which is what manifests are
+//! written for. `no` and `0644` have their YAML 1.1 meaning, and anchors, aliases and merge keys
+//! are supported.
 
 mod scalar;
 
@@ -9,23 +9,24 @@ use std::collections::BTreeMap;
 use granit_parser::{Event, Parser, ScalarStyle};
 use serde_json::{Map, Value};
 
-/// How deep a document may be nested. Real ones stay below 20.
+/// The maximum nesting depth of a YAML document. Real manifests stay below 20.
 const DEEPEST: usize = 64;
 
-/// How many values there may be, those that an alias repeats counted again: a few lines of aliases
-/// of aliases could fill any memory.
+/// The maximum number of values in a YAML stream, counting each expansion of an alias. Without a
+/// limit, a few lines of nested aliases could exhaust memory.
 const MOST_VALUES: usize = 250_000;
 
-/// The text could not be read. It says nothing about what is in it, which may be a secret.
+/// The error for text that cannot be parsed as YAML. It has no details, because the text may
+/// contain secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotYaml;
 
-/// Every document of a stream; an empty one is null.
+/// Parses every document of a YAML stream. An empty document becomes null.
 ///
 /// # Errors
 ///
-/// For text that is not YAML, has a key twice, a key that is no word, a number that JSON does not
-/// have, or more in it than fits.
+/// Fails if the text is not YAML, has a duplicate or non-scalar key, has a number that JSON cannot
+/// represent, or exceeds the size limits.
 pub fn read(text: &str) -> Result<Vec<Value>, NotYaml> {
     let options = granit_parser::options! { emit_comments: false };
     let mut reader = Reader::default();
@@ -36,11 +37,11 @@ pub fn read(text: &str) -> Result<Vec<Value>, NotYaml> {
     Ok(reader.documents)
 }
 
-/// A stream of one document, or of none.
+/// Parses a YAML stream that has at most one document. An empty stream becomes null.
 ///
 /// # Errors
 ///
-/// As [`read`], and for several documents.
+/// Fails in the same cases as [`parse_documents`], and if there are several documents.
 pub fn read_one(text: &str) -> Result<Value, NotYaml> {
     let mut all = read(text)?;
     let one = all.pop().unwrap_or_default();
@@ -51,7 +52,7 @@ pub fn read_one(text: &str) -> Result<Value, NotYaml> {
     }
 }
 
-/// What is open.
+/// A list or mapping whose end the parser has not reached yet.
 enum Frame {
     List {
         items: Vec<Value>,
@@ -60,7 +61,7 @@ enum Frame {
     Map {
         entries: Map<String, Value>,
         key: Option<Key>,
-        /// Of merge keys, in order.
+        /// The values of the mapping's merge keys (`<<`), in order.
         merged: Vec<Value>,
         anchor: usize,
     },
@@ -196,7 +197,8 @@ impl Reader {
     }
 }
 
-/// What is there already stays: a mapping's own keys, then those of the first that is merged.
+/// Applies a YAML merge key. Existing entries win: first the mapping's own keys, then those of
+/// earlier merged mappings.
 fn merge(into: &mut Map<String, Value>, value: Value) -> Result<(), NotYaml> {
     match value {
         Value::Object(from) => {

@@ -1,14 +1,14 @@
-//! The pod subnets of a cluster's first nodes.
+//! Chooses pod subnets for a cluster's first nodes in the same way as kube-controller-manager.
 
 use ipnet::IpNet;
 use machine_config::MachineConfig;
 
-/// How long a node's subnet is, where the controller manager is not told otherwise
-/// (`--node-cidr-mask-size-ipv4` and `-ipv6`): since dual stack, 24 and 64.
+/// The controller manager's default prefix length for a node's pod subnet
+/// (`--node-cidr-mask-size-ipv4` and `-ipv6`). Since dual stack, the defaults are 24 and 64.
 const IPV4_LENGTH: u8 = 24;
 const IPV6_LENGTH: u8 = 64;
 
-/// With any of these the controller manager chooses in its own way, or not at all.
+/// Prefixes of the controller manager flags that change or disable its subnet allocation.
 const OVERRIDES: [&str; 7] = [
     "allocate-node-cidrs",
     "cidr-allocator-type",
@@ -19,9 +19,11 @@ const OVERRIDES: [&str; 7] = [
     "service-cluster-ip-range",
 ];
 
-/// What the controller manager's allocator would give the next node: of each family's range the lowest
-/// subnet that nobody has. It takes what nodes have already for occupied when it begins, so a node may
-/// be given it beforehand. `None` where it would choose otherwise, or nothing is left.
+/// Returns the pod subnets that the controller manager would allocate to the next node: the lowest
+/// free subnet of each address family. The allocator treats existing assignments as taken when it
+/// starts, so they can be assigned in advance.
+///
+/// Returns `None` if extra arguments change the allocation or no subnet is free.
 #[must_use]
 pub fn next_pod_cidrs(config: &MachineConfig, taken: &[IpNet]) -> Option<Vec<IpNet>> {
     let told = |name: &str| OVERRIDES.iter().any(|word| name.starts_with(word));
@@ -35,7 +37,7 @@ pub fn next_pod_cidrs(config: &MachineConfig, taken: &[IpNet]) -> Option<Vec<IpN
         } else {
             IPV6_LENGTH
         };
-        // It leaves out what services have.
+        // The allocator skips subnets that overlap the service range.
         let overlaps = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
         let others = || config.service_subnets().iter().chain(taken);
         let free = |subnet: &IpNet| others().all(|other| !overlaps(other, subnet));
@@ -44,12 +46,13 @@ pub fn next_pod_cidrs(config: &MachineConfig, taken: &[IpNet]) -> Option<Vec<IpN
     config.pod_subnets().iter().map(next).collect()
 }
 
-/// How long a lease has to last under which subnets are given, in seconds; the controller manager's own
-/// default.
+/// The shortest leader lease, in seconds, under which the agent assigns pod subnets. This is the
+/// controller manager's default.
 const LASTS: u32 = 15;
 
-/// Whether who leads as controller manager has the lease of its usual name, and leaves it to another for as
-/// long as that one says.
+/// Whether the controller manager elects its leader with the default Lease object and a lease
+/// duration of at least 15 seconds. If so, the agent can keep the controller manager from leading
+/// by holding that Lease.
 #[must_use]
 pub fn leads_by_lease(config: &MachineConfig) -> bool {
     config.controller_manager().extra_args.iter().all(|arg| {

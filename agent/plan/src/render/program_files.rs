@@ -1,5 +1,7 @@
-//! Files of a config for the control plane's programs, in a folder that has another name when one of them is another: a pod
-//! reads them when it starts, and so a changed one makes another pod.
+//! Renders the extra files that the config supplies to control plane components.
+//!
+//! The directory name contains a digest of the files. A component reads them only at startup, so a
+//! changed file must change the manifest and restart the pod.
 
 use machine_config::{Component, HostVolume, MachineConfig, PROGRAM_FILES, PathType};
 use sha2::{Digest, Sha256};
@@ -7,7 +9,8 @@ use sha2::{Digest, Sha256};
 use super::KUBERNETES;
 use crate::files::RenderedFile;
 
-/// Where they are on the machine.
+/// Returns the host directory of a component's files. Its name includes a digest of their names and
+/// contents.
 fn folder(name: &str, component: &Component) -> String {
     let mut hash = Sha256::new();
     for (file, text) in &component.files {
@@ -20,7 +23,8 @@ fn folder(name: &str, component: &Component) -> String {
     format!("{KUBERNETES}/files/{name}-{digest}")
 }
 
-/// How a program's pod gets them; none where it has none.
+/// Returns the volume that mounts a component's extra files into its pod, or `None` if the
+/// component has no files.
 pub(super) fn mounted(name: &str, component: &Component) -> Option<HostVolume> {
     (!component.files.is_empty()).then(|| HostVolume {
         name: "machined-files".to_owned(),
@@ -31,7 +35,8 @@ pub(super) fn mounted(name: &str, component: &Component) -> Option<HostVolume> {
     })
 }
 
-/// All of a control plane's.
+/// Renders the extra files of the API server, controller manager and scheduler. Returns none on a
+/// worker.
 #[must_use]
 pub fn program_files(config: &MachineConfig) -> Vec<RenderedFile> {
     if !config.role().is_control_plane() {

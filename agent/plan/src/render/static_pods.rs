@@ -1,4 +1,4 @@
-//! The control plane's static pods.
+//! Renders the static pod manifests of the control plane.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,11 +11,12 @@ use super::{API_PORT, KUBERNETES, PKI, egress, gates, images, join, program_file
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
-/// Where the controller manager looks for flexvolume drivers. kubeadm's place is below `/usr`,
-/// which is read-only here; the kubelet is told the same.
+/// The directory in which the controller manager and the kubelet look for FlexVolume drivers.
+/// kubeadm's default is under `/usr`, which is read-only on this OS.
 pub(super) const FLEXVOLUMES: &str = "/var/lib/kubelet/volumeplugins";
 
-/// What API servers and kubelets take of TLS 1.2: those with forward secrecy and without CBC, by names that every version knows.
+/// The TLS 1.2 cipher suites that API servers and kubelets accept. All have forward secrecy and
+/// none uses CBC. Every supported Kubernetes version recognizes these names.
 pub(super) const CIPHER_SUITES: [&str; 6] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
@@ -26,19 +27,22 @@ pub(super) const CIPHER_SUITES: [&str; 6] = [
 ];
 
 const CA_CERTIFICATES: &str = "/etc/ssl/certs";
-/// Where controller manager and scheduler listen: IPv4 loopback, also on IPv6 nodes.
+/// The address that the controller manager and scheduler listen on. It is the IPv4 loopback address
+/// even on IPv6 nodes.
 const BIND: &str = "127.0.0.1";
 const CONTROLLER_MANAGER_PORT: u16 = 10257;
 const SCHEDULER_PORT: u16 = 10259;
 
-/// Those that hold a lease of their name in kube-system, and where each listens on loopback.
+/// The name and loopback port of each component that uses leader election. Each holds a Lease of
+/// the same name in `kube-system`.
 pub const CONTROLLERS: [(&str, u16); 2] = [
     ("kube-controller-manager", CONTROLLER_MANAGER_PORT),
     ("kube-scheduler", SCHEDULER_PORT),
 ];
 
-/// The manifests of etcd, unless it is elsewhere or a unit, API server, controller manager and scheduler, in
-/// the order in which they can come up. `encryption`: where the API server's encryption configuration is, if it has one.
+/// Renders the manifests of etcd, the API server, the controller manager and the scheduler, in
+/// startup order. etcd is omitted if it runs on other machines or as a systemd unit. `encryption`
+/// is the path of the API server's encryption configuration, if any.
 #[must_use]
 pub fn static_pods(
     config: &MachineConfig,
@@ -77,7 +81,8 @@ pub(super) fn is_dual(config: &MachineConfig) -> bool {
     subnets().any(|net| net.addr().is_ipv4()) && subnets().any(|net| net.addr().is_ipv6())
 }
 
-/// What dual stack takes before 1.21.
+/// Whether the `IPv6DualStack` feature gate must be set, which dual-stack clusters need before
+/// Kubernetes 1.21.
 pub(super) fn needs_dual_stack_gate(config: &MachineConfig) -> bool {
     is_dual(config) && gates::DUAL_STACK_IS_ALPHA.holds(*config.kubernetes_version())
 }
@@ -309,9 +314,12 @@ fn scheduler(config: &MachineConfig) -> Component {
     }
 }
 
-/// How long an API server that is told to end, and unready at once, serves on: until every load balancer has
-/// seen so. Ours take up to 4 s (`inter`, `fastinter`), and two checks. One that the cluster brings along is
-/// somebody's own: three checks of 5 s, and half of what kubelet gives a static pod to end.
+/// Returns how long a terminating API server keeps serving after it reports not ready, so that
+/// every load balancer stops using it first.
+///
+/// The built-in load balancer needs up to 4 s (`inter`, `fastinter`) plus two checks. An external
+/// load balancer's timing is unknown: 15 s allows three checks of 5 s, and is half of the kubelet's
+/// grace period for a static pod.
 fn serves_on(config: &MachineConfig, facts: &HostFacts) -> Option<&'static str> {
     let alone = config.control_planes() == [facts.node_ip];
     let outside = config.virtual_ip().is_none()

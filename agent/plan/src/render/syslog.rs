@@ -1,28 +1,33 @@
-//! Where the machine's logs go: systemd-netlogd reads the journal and hands it to a way outside that is kept on the machine.
+//! Renders the configuration for remote syslog. systemd-netlogd reads the journal and sends it to a
+//! local socat relay, which forwards it to the server.
 //!
-//! netlogd looks a server's name up once, writes no line ends by TLS, and takes a server that is gone for one that is slow. The
-//! way outside does all that: it is there only while the server is, so that netlogd waits, and goes on where it was.
+//! The relay is needed because netlogd resolves the server's name only once, writes no line endings
+//! over TLS, and cannot tell a dead server from a slow one. The relay listens only while the server
+//! is reachable, so netlogd waits during an outage and then resumes where it stopped.
 
 use machine_config::{MachineConfig, Syslog};
 
 use crate::files::RenderedFile;
 
-/// What systemd-netlogd reads; where the way outside leads, and whom it believes.
+/// The paths of the syslog files: systemd-netlogd's config, the relay's server settings, and the CA
+/// certificate that the relay trusts.
 pub const SYSLOG: [&str; 3] = [
     "/etc/systemd/netlogd.conf",
     "/etc/machined-syslog/server.env",
     "/etc/machined-syslog/ca.crt",
 ];
 
-/// Where netlogd finds the way outside, on loopback. No program without rights of its own may listen on such a port.
+/// The loopback port on which netlogd reaches the relay. Unprivileged processes cannot listen on a
+/// port this low.
 const PORT: u16 = 254;
 
-/// A server is gone that confirms nothing for half a minute, be it lines or, where there are none, a question. Left to itself the
-/// kernel waits for a quarter of an hour, and takes in lines all the while.
+/// The socat options that drop the connection if the server acknowledges neither data nor
+/// keepalives for 30 seconds. By default the kernel waits 15 minutes and keeps accepting log lines
+/// in that time.
 const GONE: &str =
     "connect-timeout=10,keepalive,keepidle=30,keepintvl=10,keepcnt=3,setsockopt-int=6:18:30000";
 
-/// The files of it.
+/// Renders the files for remote syslog. Returns none if the config has no syslog server.
 pub(super) fn syslog(config: &MachineConfig) -> Vec<RenderedFile> {
     let Some(syslog) = config.syslog() else {
         return Vec::new();
@@ -44,20 +49,22 @@ pub(super) fn syslog(config: &MachineConfig) -> Vec<RenderedFile> {
     files
 }
 
-/// What socat is told. It connects to the server first, and listens only then.
+/// Returns the environment file with the arguments of the socat relay. socat connects to the server
+/// first and only then listens.
 fn way(syslog: &Syslog) -> String {
     let server = &syslog.server;
     let (how, there, here) = match syslog.protocol {
         "udp" => ("-U -b 65536", format!("UDP:{server}"), "UDP-RECV"),
         "tls" => {
-            // The signature counts, not the name.
+            // Verify the certificate's signature but not its host name.
             let judged = format!("verify=1,cafile={},openssl-commonname=,no-sni", SYSLOG[2]);
             let there = format!("OPENSSL:{server},{judged},{GONE}");
             ("-t 0", there, "TCP-LISTEN")
         }
         _ => ("-t 0", format!("TCP:{server},{GONE}"), "TCP-LISTEN"),
     };
-    // Whoever is cut off hears of it at once, and sends the line again.
+    // `linger=0` resets the connection, so netlogd notices a disconnect at once and sends the line
+    // again.
     let here = match syslog.protocol {
         "udp" => format!("{here}:{PORT},bind=127.0.0.1"),
         _ => format!("{here}:{PORT},bind=127.0.0.1,reuseaddr,linger=0"),

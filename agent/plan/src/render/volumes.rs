@@ -1,13 +1,13 @@
-//! The machine's further disks, for the unit that mounts them.
+//! Renders the list of data volumes for the systemd unit that mounts them.
 
 use machine_config::MachineConfig;
 
 use crate::files::RenderedFile;
 
-/// Where it reads them.
+/// The file from which the mount unit reads the list of data volumes.
 pub const VOLUMES: &str = "/etc/machined/volumes.json";
 
-/// None where there are none.
+/// Renders the list of data volumes, or returns `None` if the config has no volumes.
 pub(super) fn volumes(config: &MachineConfig) -> Option<RenderedFile> {
     let volumes = config.volumes();
     let text = serde_json::to_string_pretty(volumes).ok();

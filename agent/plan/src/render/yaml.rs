@@ -1,12 +1,12 @@
-//! YAML out of JSON values, the same bytes every time.
+//! Serializes JSON values as YAML, deterministically.
 //!
-//! The files rendered here are compared with what is on the disk, read by people on a console and
-//! kept as goldens: so keys keep the order they were given, text of several lines is a literal
-//! block, and text that YAML could read as something else is quoted.
+//! The output is compared with files on disk, read on consoles and stored in golden tests. Keys
+//! therefore keep their order, multi-line text becomes a literal block, and strings that YAML could
+//! read as another type are quoted.
 
 use serde_json::Value;
 
-/// The value as a YAML document, with a newline at its end.
+/// Serializes the value as a YAML document that ends with a newline.
 #[must_use]
 pub fn to_yaml(value: &Value) -> String {
     let mut out = String::new();
@@ -27,7 +27,8 @@ fn indent(out: &mut String, depth: usize) {
     }
 }
 
-/// `inline_first`: the cursor already stands where the first key goes (after a list's dash).
+/// Writes a YAML mapping. `inline_first` means that the first key continues the current line, after
+/// a list's dash.
 fn write_map(
     out: &mut String,
     map: &serde_json::Map<String, Value>,
@@ -79,7 +80,7 @@ fn write_list(out: &mut String, items: &[Value], depth: usize) {
     }
 }
 
-/// A scalar or an empty collection, without the newline that ends it.
+/// Writes a scalar or an empty collection, without a trailing newline.
 fn write_inline(out: &mut String, value: &Value, depth: usize) {
     match value {
         Value::Null => out.push_str("null"),
@@ -92,8 +93,8 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) {
     }
 }
 
-/// Only text that a literal block gives back unchanged: blocks know no escapes, take their
-/// indentation from the first line, and end in exactly one newline or none.
+/// Whether the text is multi-line and survives a YAML literal block unchanged. Blocks have no
+/// escapes, take their indentation from the first line, and end in at most one newline.
 fn is_block(text: &str) -> bool {
     let body = text.strip_suffix('\n').unwrap_or(text);
     body.contains('\n')
@@ -146,8 +147,9 @@ fn write_quoted(out: &mut String, text: &str) {
     out.push('"');
 }
 
-/// Text that every YAML reader takes for a string without quotes. Stricter than YAML asks, so that
-/// 1.1 readers (`no`, `012`, `1_000`, `12:30:45`) agree with 1.2 ones.
+/// Whether every YAML parser reads the text as a string without quotes. This is stricter than YAML
+/// requires, so that YAML 1.1 parsers (`no`, `012`, `1_000`, `12:30:45`) agree with YAML 1.2
+/// parsers.
 fn is_plain(text: &str) -> bool {
     const WORDS: [&str; 12] = [
         "true", "false", "yes", "no", "on", "off", "null", "y", "n", "~", "inf", "nan",

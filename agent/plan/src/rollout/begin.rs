@@ -1,4 +1,5 @@
-//! Whether a rollout may begin: all that speaks against it at once.
+//! Runs the preflight checks for a new rollout and creates its record. All failed checks are
+//! reported together.
 
 use std::collections::BTreeMap;
 
@@ -8,52 +9,55 @@ use super::{Goal, Listing, Options, Report};
 use crate::minors::Part;
 use crate::release::Version;
 
-/// Of one machine: more than there are.
+/// The maximum number of preflight failures that are accepted from one machine. Real machines
+/// report fewer.
 const REASONS: usize = 16;
 
-/// What a person orders.
+/// An operator's request to start a rollout.
 #[derive(Debug, Clone)]
 pub struct Order {
-    /// The release's, or without one that of the control plane that takes the order.
+    /// The OS version of the release. Without a release, the version of the control plane that
+    /// receives the request.
     pub version: Version,
-    /// Of its manifest; empty without one.
+    /// The digest of the release manifest. Empty if the request has no release.
     pub digest: String,
-    /// The minors that the cluster is raised to then.
+    /// The etcd and Kubernetes minor versions to upgrade to after the OS upgrade.
     pub goal: Goal,
-    /// Who.
+    /// The identity of the client that requested the rollout.
     pub by: String,
-    /// When, in milliseconds since the epoch.
+    /// The time of the request, in Unix milliseconds.
     pub ordered_ms: i64,
-    /// How.
     pub options: Options,
-    /// Workers that stay as they are.
+    /// The names of the workers that the rollout skips.
     pub except: Vec<String>,
-    /// Also where this version has fallen back before.
+    /// Whether to upgrade machines that have already rolled back from this version.
     pub retry: bool,
 }
 
-/// What a machine says of itself and against the release, or why it says nothing.
+/// A machine's status report and its failed preflight checks for the release, or the error if the
+/// machine did not respond.
 pub type Asked = Result<(Report, Vec<String>), String>;
 
 impl Rollout {
-    /// Why no other may take its place.
+    /// Returns why a new rollout cannot replace this one yet, or `None` if it can.
     pub fn stands(&self) -> Option<String> {
         let away = some(self.away().map(|one| one.name.as_str()));
         match self.phase {
             Phase::Waiting | Phase::Aborted | Phase::Done if away.is_empty() => None,
             Phase::Aborted => Some(format!(
-                "the rollout of {} is aborted, and still waits for {away}",
+                "the rollout of {} was aborted, but is still waiting for these machines to finish upgrading: {away}",
                 self.version
             )),
             phase => Some(format!(
-                "the rollout of {} is {}: wait for it, or end it with machinectl rollout abort",
+                "the rollout of {} is {}: wait for it to finish, or end it with machinectl rollout abort",
                 self.version,
                 phase.as_str()
             )),
         }
     }
 
-    /// The record of an order, led by the control plane that has taken it.
+    /// Creates the record of a new rollout, led by the control plane that received the request.
+    /// Fails with the list of all failed preflight checks.
     pub fn begin(
         order: Order,
         leader: &str,
@@ -65,7 +69,7 @@ impl Rollout {
         refused.extend(before.and_then(Self::stands));
         if listing.machines.len() > MACHINES {
             refused.push(format!(
-                "the cluster has {} machines, and a rollout takes {MACHINES}",
+                "the cluster has {} machines, but a rollout supports at most {MACHINES}",
                 listing.machines.len()
             ));
         }
@@ -108,7 +112,7 @@ impl Rollout {
         rollout.list(listing);
         if !rollout.machines.iter().any(|one| one.name == leader) {
             refused.push(format!(
-                "{leader} is no node of the cluster yet: ask another control plane"
+                "{leader} is not a node of the cluster yet: send the rollout request to another control plane"
             ));
         }
         for name in &order.except {
@@ -117,9 +121,9 @@ impl Rollout {
                 .iter_mut()
                 .find(|one| one.name == *name && one.is_worker())
             {
-                Some(one) => one.enter(State::Skipped, "the order leaves it out"),
+                Some(one) => one.enter(State::Skipped, "excluded from the rollout with --except"),
                 None => refused.push(format!(
-                    "--except takes workers of this cluster, and {:?} is none",
+                    "--except accepts only workers of this cluster, and {:?} is not one of them",
                     clipped(name)
                 )),
             }
@@ -134,15 +138,15 @@ impl Rollout {
         }
     }
 
-    /// What the machines say before it begins; all that speaks against it.
+    /// Records the machines' preflight replies and returns all reasons to refuse the rollout.
     fn take_in(&mut self, asked: &BTreeMap<String, Asked>, retry: bool) -> Vec<String> {
         let (version, has_release) = (self.version, self.has_release());
         let fell_back = |why: &str| {
             format!(
-                "version {version} has fallen back there: {why}; --retry begins it all the same"
+                "an earlier upgrade to version {version} was rolled back: {why}; pass --retry to try it again"
             )
         };
-        // By reason: three hundred machines often have the same.
+        // Group the machines by reason, because hundreds of machines often report the same one.
         let mut against: BTreeMap<String, Vec<String>> = BTreeMap::new();
         if let Some(one) = self
             .fell_back
@@ -158,10 +162,10 @@ impl Rollout {
                 None => {}
                 Some(Err(why)) if one.is_worker() => {
                     one.absent = true;
-                    one.say(&format!("it does not answer: {why}"));
+                    one.say(&format!("the machine is not responding: {why}"));
                 }
                 Some(Err(why)) => whys.push(format!(
-                    "it does not answer, and no other machine goes without it: {why}"
+                    "the machine is not responding, and no upgrade can start while a control plane or etcd machine is down: {why}"
                 )),
                 Some(Ok((report, said))) => {
                     one.running = Some(report.running);
@@ -173,10 +177,10 @@ impl Rollout {
                             .map(|why| fell_back(&clipped(why))),
                     );
                     if report.running != version && !has_release {
-                        whys.push(format!("it runs {}, and {} runs {version}: name the release that all are to run", report.running, self.leader));
+                        whys.push(format!("the machine runs version {}, but the rollout leader {} runs {version}: specify the release that all machines should run", report.running, self.leader));
                     } else if report.running > version && !self.options.downgrade {
                         whys.push(format!(
-                            "it runs {}, a later version than {version}: --downgrade takes it back",
+                            "the machine runs version {}, which is newer than {version}: pass --downgrade to downgrade it",
                             report.running
                         ));
                     }
@@ -198,7 +202,8 @@ impl Rollout {
     }
 }
 
-/// Neither could restart. It is known where all that may have a member have said so.
+/// Refuses the rollout if etcd has exactly two members, because neither can restart without losing
+/// quorum. The check applies only if every machine that could be a member has replied.
 fn two_members(listing: &Listing, said: &Said<'_>) -> Option<String> {
     let mut members = Vec::new();
     for one in listing
@@ -215,7 +220,7 @@ fn two_members(listing: &Listing, said: &Said<'_>) -> Option<String> {
     }
     (members.len() == 2).then(|| {
         format!(
-            "{} are all members that etcd has, and it can spare neither: add a third",
+            "etcd has only two members, {}, and loses quorum if either restarts: add a third member",
             members.join(" and ")
         )
     })

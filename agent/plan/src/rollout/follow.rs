@@ -1,4 +1,4 @@
-//! How far one machine is, by what it says.
+//! Updates one machine's state in a rollout from the machine's status reports.
 
 use std::time::Duration;
 
@@ -8,37 +8,40 @@ use super::{Effect, Options};
 use crate::minors::{Part, Raise};
 use crate::release::Version;
 
-/// How often giving it the release may come to nothing.
+/// How many attempts to prepare a machine may fail before the rollout marks the machine as failed.
 const TRIES: u8 = 5;
 
-/// What a machine is judged by in one look.
+/// The rollout-wide facts needed to evaluate one machine's progress in one reconcile pass.
 pub(super) struct Terms<'a> {
     pub version: Version,
-    /// Whether there is a release of it to give.
+    /// Whether the rollout has an OS release to stage, rather than only minor version upgrades.
     pub has_release: bool,
-    /// What this machine is at, once it has the version.
+    /// The minor version upgrade that this machine is working on. `None` during the OS upgrade.
     pub raise: Option<Raise>,
     pub options: &'a Options,
     pub passed_ms: u64,
     pub aborted: bool,
-    /// Whether those that have not gone down yet are to stay: it is aborted, or its version has fallen back.
+    /// Whether to cancel the upgrades of machines that have not rebooted yet, because the rollout
+    /// was aborted or a machine rolled back.
     pub withdrawn: bool,
-    /// Whether others have yet to begin: one that was done and is not well counts as away then.
+    /// Whether other machines have yet to start. If so, a machine that was done and becomes
+    /// unhealthy counts as unavailable again.
     pub more_to_come: bool,
-    /// Whether it is the first of its role.
+    /// Whether no machine with the same role has completed this step yet, which makes this machine
+    /// the canary.
     pub first: bool,
 }
 
-/// What concerns more than the machine.
+/// A change in one machine's progress that affects the rollout as a whole.
 pub(super) enum News {
-    /// It has gone over by this order.
+    /// The rollout upgraded the machine, and the machine passed its health checks.
     Proved,
     Failed(String),
     FellBack(String),
     Do(Effect),
 }
 
-/// Takes in what came of an effect.
+/// Updates the machine's state with the outcome of a request that the leader sent earlier.
 pub(super) fn answered(machine: &mut Machine, answer: &Answer) -> Option<News> {
     match (&mut machine.state, answer) {
         (State::Pending, Answer::Prepared(generation)) => {
@@ -65,12 +68,12 @@ fn tried(machine: &mut Machine, why: &str) -> Option<News> {
     machine.spent.tries += 1;
     machine.say(why);
     (machine.spent.tries >= TRIES)
-        .then(|| News::Failed(format!("it was not prepared in {TRIES} tries: {why}")))
+        .then(|| News::Failed(format!("cannot prepare the machine for the upgrade after {TRIES} attempts: {why}")))
 }
 
-/// Takes in that it does not answer.
+/// Updates the state of a machine that did not respond to the status query.
 pub(super) fn silent(machine: &mut Machine, why: &str, terms: &Terms<'_>) -> Option<News> {
-    let why = format!("it does not answer: {why}");
+    let why = format!("the machine is not responding: {why}");
     machine.absent = true;
     match machine.state {
         State::Pending | State::Prepared { .. } => {
@@ -87,7 +90,7 @@ pub(super) fn silent(machine: &mut Machine, why: &str, terms: &Terms<'_>) -> Opt
     }
 }
 
-/// Takes in what it says.
+/// Updates the machine's state from its status report.
 pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -> Option<News> {
     let was_absent = std::mem::take(&mut machine.absent);
     machine.running = Some(report.running);
@@ -100,14 +103,14 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
     if terms.raise.is_some() && !matches!(machine.state, State::Failed | State::Skipped) {
         machine.step = 0;
         return Some(News::Failed(format!(
-            "it runs version {} again",
+            "the machine has unexpectedly returned to version {}",
             report.running
         )));
     }
     if !terms.has_release && machine.state.is_ahead() {
         machine.enter(
             State::Skipped,
-            "it runs another version, and the order has no release",
+            "the machine runs a different OS version, and the rollout has no release to install",
         );
         return None;
     }
@@ -119,12 +122,12 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
         State::Pending | State::Prepared { .. } | State::Proving { .. } | State::Done
             if report.running > terms.version && !terms.options.downgrade =>
         {
-            machine.enter(State::Skipped, "it runs a later version");
+            machine.enter(State::Skipped, "the machine already runs a newer version than the rollout's");
             None
         }
         State::Pending => pending(machine, report, was_absent),
         State::Prepared { generation } => prepared(machine, generation, report, terms),
-        // In the boot of the order a fall back is an earlier one.
+        // Until the machine has rebooted, a reported rollback belongs to an earlier upgrade.
         State::Upgrading { boot, .. } if boot != report.boot && left.is_some() => left,
         State::Upgrading {
             generation,
@@ -136,7 +139,7 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
         }
         State::Proving { .. } | State::Done => left.or_else(|| {
             Some(News::Failed(format!(
-                "it runs version {} again",
+                "the machine has unexpectedly returned to version {}",
                 report.running
             )))
         }),
@@ -144,7 +147,8 @@ pub(super) fn heard(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -
     }
 }
 
-/// It has the version, and is at a later step. It is there once the program itself says so.
+/// Tracks a minor version upgrade on a machine that already runs the target OS version. The upgrade
+/// is complete when the component itself reports the new minor version.
 fn raises(
     machine: &mut Machine,
     report: &Report,
@@ -156,7 +160,7 @@ fn raises(
     let Some(minors) = &report.minors else {
         return (!over).then(|| {
             News::Failed(format!(
-                "the agent of version {} raises no minors",
+                "the agent of version {} does not support minor version upgrades",
                 report.running
             ))
         });
@@ -166,7 +170,7 @@ fn raises(
     };
     if runs.desired >= raise.minor {
         let lacks =
-            (runs.answers < Some(raise.minor)).then(|| format!("{raise} does not answer yet"));
+            (runs.answers < Some(raise.minor)).then(|| format!("{raise} is not responding yet after its upgrade"));
         return runs_it(
             machine,
             &Report {
@@ -203,9 +207,9 @@ fn raises(
             terms,
         ),
         (_, why) => {
-            let why = why.as_deref().unwrap_or("machinectl events says why");
+            let why = why.as_deref().unwrap_or("see machinectl events for the reason");
             Some(News::Failed(format!(
-                "it went back to {}: {why}",
+                "the minor version upgrade was rolled back to {}: {why}",
                 raise.part.version(runs.desired)
             )))
         }
@@ -229,12 +233,12 @@ fn prepared(
 ) -> Option<News> {
     if terms.raise.is_none() && report.other != Some(terms.version) {
         machine.state = State::Pending;
-        return tried(machine, "the release is no longer beside its system");
+        return tried(machine, "the staged release is no longer in the machine's inactive slot");
     }
     if report.generation != generation {
         machine.enter(
             State::Pending,
-            "its config has changed: the new version is asked about it again",
+            "the machine's config has changed and must be checked against the new version again",
         );
         return None;
     }
@@ -244,7 +248,8 @@ fn prepared(
     None
 }
 
-/// It runs the old version still. `accepted`: it has taken the order in this boot.
+/// Tracks a machine that was asked to upgrade but still runs the old version. `accepted` is whether
+/// the machine accepted the request in its current boot.
 fn ordered(
     machine: &mut Machine,
     generation: u64,
@@ -267,7 +272,7 @@ fn ordered(
         machine.say(&report.busy().unwrap_or_default());
         return if Duration::from_millis(machine.spent.draining_ms) > limit {
             Some(News::Failed(format!(
-                "it does not go down: {}",
+                "timed out waiting for the machine to drain and reboot: {}",
                 machine.note
             )))
         } else {
@@ -283,20 +288,21 @@ fn ordered(
         let why = report
             .called_off
             .as_deref()
-            .unwrap_or("machinectl events says why");
+            .unwrap_or("see machinectl events for the reason");
         let order = if terms.raise.is_some() {
             "reboot"
         } else {
             "upgrade"
         };
-        return Some(News::Failed(format!("its {order} was called off: {why}")));
+        return Some(News::Failed(format!("the machine's {order} was cancelled: {why}")));
     }
     if let Some(why) = report.unwell() {
         return unwell(machine, &why, terms);
     }
-    // The order did not reach it, was refused, or went with its power. All is asked anew before it is given again.
+    // The request was lost, refused or dropped by a power failure. Repeat all checks before sending
+    // it again.
     let note = match machine.note.as_str() {
-        "" => "it does not take the order".to_owned(),
+        "" => "the machine has not accepted the upgrade request".to_owned(),
         note => note.to_owned(),
     };
     let news = unwell(machine, &note, terms);
@@ -338,7 +344,7 @@ fn runs_it(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -> Option<
     if well < millis(watched) {
         machine.spent.well_ms = Some(well);
         machine.say(&format!(
-            "it is well, and has to stay so for {}",
+            "the machine is healthy and must stay healthy for {}",
             span(watched)
         ));
         return None;
@@ -347,14 +353,15 @@ fn runs_it(machine: &mut Machine, report: &Report, terms: &Terms<'_>) -> Option<
     ordered.then_some(News::Proved)
 }
 
-/// Its time runs out.
+/// Counts the elapsed time against the machine's timeout, and fails the machine when the timeout is
+/// exceeded.
 fn unwell(machine: &mut Machine, why: &str, terms: &Terms<'_>) -> Option<News> {
     let limit = terms.options.timeout_seconds;
     machine.spent.unwell_ms += terms.passed_ms;
     machine.spent.well_ms = None;
     machine.say(why);
     (machine.spent.unwell_ms > millis(limit))
-        .then(|| News::Failed(format!("after {} {why}", span(limit))))
+        .then(|| News::Failed(format!("timed out after {}: {why}", span(limit))))
 }
 
 fn millis(seconds: u32) -> u64 {

@@ -13,38 +13,43 @@ use serde_json::Value;
 
 use self::predicate::Predicate;
 
-/// The feature that an agent reports if it reads [extended](Gate::is_extended) gates.
+/// The feature name that an agent reports if it can parse [extended](Gate::is_extended) gates.
 pub const EXTENDED_GATES: &str = "extended-gates";
 
-/// The most distinct values that the description of an open gate lists.
+/// The maximum number of distinct values listed in the description of an open gate.
 const VALUES_SHOWN: usize = 5;
 
-/// `RESOURCE[.GROUP][/NAME] [-n NAMESPACE] [-l SELECTOR] [--where TEST] [--none] TEST`, as for `kubectl wait`.
+/// A condition on Kubernetes objects that must hold before a rollout upgrades the next machine. The
+/// syntax resembles `kubectl wait`: `RESOURCE[.GROUP][/NAME] [-n NAMESPACE] [-l SELECTOR] [--where
+/// TEST] [--none] TEST`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Gate {
     text: String,
-    /// As kubectl takes it: plural, singular, kind or short name, in lower case.
+    /// The resource type in lower case, in any form that kubectl accepts: plural, singular, kind or
+    /// short name.
     pub resource: String,
-    /// `None` searches all API groups.
+    /// The resource's API group. `None` searches all API groups.
     pub group: Option<String>,
-    /// `None` selects all objects.
+    /// The name of the object to check. `None` selects all objects.
     pub name: Option<String>,
-    /// `None` selects all namespaces.
+    /// The namespace to search. `None` selects all namespaces.
     pub namespace: Option<String>,
-    /// A label selector.
+    /// A label selector that limits which objects are checked.
     pub selector: Option<String>,
-    /// A field selector.
+    /// A field selector that limits which objects are checked.
     pub field_selector: Option<String>,
     filter: Option<Predicate>,
-    /// Whether no object may pass the test, instead of all having to.
+    /// Whether the gate requires that no object passes the test (`--none`). By default, all objects
+    /// must pass.
     none: bool,
-    /// `None` passes every object: `--for=create` and `--for=delete`.
+    /// The test for each object. With `None`, every object passes, as `--for=create` and
+    /// `--for=delete` require.
     test: Option<Predicate>,
     extended: bool,
 }
 
-/// What a gate has found in the objects so far.
+/// The running totals for the objects that a gate has checked so far.
 #[derive(Debug, Default)]
 pub struct GateTally {
     checked: usize,
@@ -60,14 +65,15 @@ pub enum GateState {
     Open(String),
     /// The gate is closed for this reason.
     Closed(String),
-    /// The gate needs at least one object, and there is none.
+    /// The gate needs at least one matching object, and none exists.
     NoObjects,
 }
 
 impl Gate {
-    /// Adds one object to the tally.
+    /// Tests one object and adds the result to the tally.
     ///
-    /// An object that lacks a tested field closes the gate, in a filter and with `--none` too. Otherwise a typo would open it.
+    /// An object that lacks a tested field closes the gate, even in a filter or with `--none`.
+    /// Otherwise a typo in the field name would open the gate.
     pub fn count(&self, object: &Value, tally: &mut GateTally) {
         let test = |predicate: &Option<Predicate>| {
             predicate.as_ref().map(|one| one.test(object)).transpose()
@@ -104,7 +110,7 @@ impl Gate {
         } = tally;
         match first_reason {
             Some(first) if blocking > 1 => GateState::Closed(format!(
-                "{first}, and {} more of {checked} do not pass",
+                "{first}, and {} more of the {checked} objects fail the gate's test",
                 blocking - 1
             )),
             Some(first) => GateState::Closed(first),
@@ -119,12 +125,14 @@ impl Gate {
         }
     }
 
-    /// Whether the gate uses syntax that agents without [`EXTENDED_GATES`] cannot read.
+    /// Whether the gate uses syntax that agents without [`EXTENDED_GATES_FEATURE`] cannot parse.
     pub const fn is_extended(&self) -> bool {
         self.extended
     }
 
-    /// Returns why a new rollout must not use this gate. Parsing accepts it, because a stored rollout may contain it.
+    /// Returns an error message if the gate's test is a likely mistake that would leave the gate
+    /// always open. New rollouts must reject such a gate. Parsing accepts it, because a stored
+    /// rollout may contain it.
     pub fn mistake(&self) -> Option<String> {
         self.test
             .iter()
@@ -138,7 +146,7 @@ impl FromStr for Gate {
 
     fn from_str(text: &str) -> Result<Self, String> {
         parse::gate(text).map_err(|why| {
-            format!("{why}: write it like 'cephclusters -n rook-ceph .status.ceph.health=HEALTH_OK' or 'deployment/web -n shop condition=Available'")
+            format!("{why}: a gate looks like 'cephclusters -n rook-ceph .status.ceph.health=HEALTH_OK' or 'deployment/web -n shop condition=Available'")
         })
     }
 }

@@ -1,4 +1,5 @@
-//! Hours of the week in which machines may begin.
+//! Parses and evaluates maintenance windows (`--hours`): the times of the week at which a rollout
+//! may start upgrading a machine.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,29 +16,30 @@ const DAYS: [&str; 7] = [
     "sunday",
 ];
 
-/// In minutes.
 const DAY: i64 = 24 * 60;
 
-/// Of 1970-01-01, from Monday on.
+/// The weekday of 1970-01-01, a Thursday, with Monday as 0.
 const THURSDAY: i64 = 3;
 
 const LONGEST: usize = 100;
 
-/// `[DAYS] [HH:MM-HH:MM] [UTC|+HH:MM]`. Hours that go over midnight belong to the day on which they begin.
+/// A weekly maintenance window, written as `[DAYS] [HH:MM-HH:MM] [UTC|+HH:MM]`. A window that
+/// crosses midnight belongs to the day on which it starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Hours {
     text: String,
     days: [bool; 7],
-    /// Minutes after midnight.
+    /// The start of the window, in minutes after midnight.
     begins: i64,
+    /// The length of the window, in minutes.
     lasts: i64,
-    /// Minutes ahead of UTC.
+    /// The time zone offset, in minutes ahead of UTC.
     offset: i64,
 }
 
 impl Hours {
-    /// Whether this moment, in Unix seconds, is in them.
+    /// Whether the window is open at `now`, in Unix seconds.
     pub fn has(&self, now: i64) -> bool {
         let since = now.div_euclid(60) + self.offset - self.begins;
         let day = (since.div_euclid(DAY) + THURSDAY).rem_euclid(7);
@@ -52,7 +54,7 @@ impl Hours {
         openings.find(|time| self.has(*time)).unwrap_or(now)
     }
 
-    /// Warns if the window could be meant as cron's days of the week, as `1-5` is.
+    /// Returns a warning if the time range could have been meant as cron weekdays, such as `1-5`.
     pub fn ambiguity(&self) -> Option<String> {
         let (from, to) = self.text.split(' ').next()?.split_once('-')?;
         let (from, to) = (cron_day(from)?, cron_day(to)?);
@@ -93,7 +95,8 @@ fn from_cron(fields: &[&str]) -> Option<String> {
         .map(|_| window.trim().to_owned())
 }
 
-/// Rewrites other tools' spellings, `2am-5:30pm` and `+0100`, in the syntax that every agent reads.
+/// Converts other tools' notations, such as `2am-5:30pm` and `+0100`, to the syntax that every
+/// agent version can parse.
 fn normalised(word: &str) -> String {
     let twelve_hour = |time: &str| {
         let time = time.to_ascii_lowercase();
@@ -120,11 +123,11 @@ impl FromStr for Hours {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| {
             format!(
-                "{why}: write them like 'Mon-Fri 22:00-06:00 +01:00', 'Sat,Sun' or '01:00-05:00'"
+                "{why}: a maintenance window looks like 'Mon-Fri 22:00-06:00 +01:00', 'Sat,Sun' or '01:00-05:00'"
             )
         };
         if text.len() > LONGEST {
-            return Err(wrong("these hours are too long"));
+            return Err(wrong("the text of the maintenance window is too long"));
         }
         let plain = text
             .replace("..", "-")
@@ -133,32 +136,32 @@ impl FromStr for Hours {
             .replace(", ", ",");
         let fields: Vec<_> = plain.split_whitespace().collect();
         if fields.len() == 5 && fields.contains(&"*") {
-            let why = "a cron schedule has no end time";
+            let why = "a cron schedule cannot be used as a maintenance window because it has no end time";
             return Err(from_cron(&fields).map_or_else(
                 || wrong(why),
-                |window| format!("{why}: for four hours, write '{window}'"),
+                |window| format!("{why}: for a four-hour window, write '{window}'"),
             ));
         }
         let fields: Vec<_> = fields.into_iter().map(normalised).collect();
         let mut words = fields.iter().map(String::as_str).peekable();
         let named = words.next_if(|word| word.starts_with(char::is_alphabetic));
         let days = named.map_or(Ok([true; 7]), |word| {
-            days(word).ok_or_else(|| wrong(&format!("{word:?} are no days of the week")))
+            days(word).ok_or_else(|| wrong(&format!("{word:?} is not a valid list or range of weekdays")))
         })?;
         let timed = words.next_if(|word| word.starts_with(|c: char| c.is_ascii_digit()));
         let (begins, lasts) = timed.map_or(Ok((0, DAY)), |word| {
             span(word).ok_or_else(|| {
                 wrong(&format!(
-                    "{word:?} is not from one time of the day to another"
+                    "{word:?} is not a valid time range (HH:MM-HH:MM)"
                 ))
             })
         })?;
         if named.or(timed).is_none() {
-            return Err(wrong("these hours have neither days nor times"));
+            return Err(wrong("the maintenance window has neither days nor times"));
         }
         let zone = words.next().unwrap_or("UTC");
         let offset = offset(zone).ok_or_else(|| {
-            let why = format!("{zone:?} is no offset from UTC, and machines know no time zones");
+            let why = format!("{zone:?} is not a UTC offset, and time zone names are not supported");
             if !zone
                 .chars()
                 .all(|c| c.is_ascii_alphabetic() || "/_-".contains(c))
@@ -171,7 +174,7 @@ impl FromStr for Hours {
             )
         })?;
         if let Some(word) = words.next() {
-            return Err(wrong(&format!("{word:?} is one word too many")));
+            return Err(wrong(&format!("unexpected {word:?} at the end of the maintenance window")));
         }
         let text = named
             .into_iter()
@@ -217,7 +220,7 @@ fn minutes(text: &str) -> Option<i64> {
     Some(number(hour)? * 60 + minute).filter(|all| *all <= DAY)
 }
 
-/// When it begins, and how long it lasts.
+/// Parses a time range into its start and its length, both in minutes.
 fn span(text: &str) -> Option<(i64, i64)> {
     let (from, to) = text.split_once('-')?;
     let (from, to) = (minutes(from).filter(|from| *from < DAY)?, minutes(to)?);

@@ -1,11 +1,16 @@
-//! Which control plane leads: the one that the record names, for as long as the record changes. No two machines' clocks are compared.
+//! Decides when another control plane takes over a rollout. The control plane named in the record
+//! stays the leader while the record keeps changing. Clocks of different machines are never
+//! compared.
 
 use std::time::Duration;
 
-/// How long a record may stay as it is. A leader writes three times as often, and gives an order half of it to arrive.
+/// How long the rollout record may stay unchanged before another control plane takes over. The
+/// leader writes the record three times per lease, and allows half a lease for a request to reach a
+/// machine.
 pub const LEASE: Duration = Duration::from_secs(60);
 
-/// What a control plane remembers of the record.
+/// Tracks how long the rollout record has been unchanged, so that a control plane can detect a dead
+/// leader.
 #[derive(Debug, Clone, Default)]
 pub struct Follower {
     revision: String,
@@ -13,7 +18,8 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Whether its leader is gone, now that it was read in this revision. `now`: by any clock that only goes forward.
+    /// Notes the record's current `revision`, and returns whether it has been unchanged for a whole
+    /// lease. `now` may come from any monotonic clock.
     pub fn takes_over(&mut self, revision: &str, now: Duration) -> bool {
         if self.revision != revision {
             *self = Self {

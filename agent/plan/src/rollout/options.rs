@@ -1,4 +1,4 @@
-//! How a rollout is to go.
+//! The settings of a rollout, with their defaults and limits.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,33 +13,34 @@ use std::time::Duration;
 
 const DAY: u32 = 86_400;
 
-/// Of gates, and of windows.
+/// The maximum number of gates, and of maintenance windows, in one rollout.
 const MOST: usize = 16;
 
-/// What its order says.
+/// The settings that the operator chose for a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Options {
-    /// Of workers. Other machines go one at a time.
+    /// How many workers may upgrade at once. Machines with other roles upgrade one at a time.
     pub max_unavailable: Bound,
-    /// The first machine of each role goes alone, and has to be well for so long. Zero: there is no such first one.
+    /// How long the canary must stay healthy. The canary is the first machine of each role, and
+    /// upgrades alone. Zero disables the canary.
     pub canary_seconds: u32,
-    /// How long each machine has to be well before another takes its place.
+    /// How long each upgraded machine must stay healthy before the next machine starts.
     pub pause_seconds: u32,
-    /// How long pods have to leave.
+    /// How long a drain waits for pods to leave the node.
     pub drain_seconds: u32,
-    /// How much longer disruption budgets may hold one.
+    /// How much longer a drain waits for a pod that a PodDisruptionBudget protects.
     pub budget_seconds: u32,
-    /// The longest grace period that a drain honours. Zero: the default.
+    /// The longest pod termination grace period that a drain honours. Zero selects the default.
     #[serde(skip_serializing_if = "is_zero")]
     pub max_grace_seconds: u32,
-    /// How long a machine may be silent or not well.
+    /// How long an upgrading machine may be unreachable or unhealthy before it counts as failed.
     pub timeout_seconds: u32,
-    /// When machines may begin. None: always.
+    /// The maintenance windows in which a machine may start upgrading. Empty means at any time.
     pub hours: Vec<Hours>,
-    /// What has to hold before one begins.
+    /// The conditions on Kubernetes objects that must hold before each machine starts upgrading.
     pub gates: Vec<Gate>,
-    /// Whether machines with a later version go over, too.
+    /// Whether to downgrade machines that run a newer version, instead of skipping them.
     pub downgrade: bool,
 }
 
@@ -61,7 +62,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The longest that one machine's drain can take with these options.
+    /// Returns the longest time that one machine's drain can take with these settings.
     pub fn longest_drain(&self) -> Duration {
         DrainLimits::from_seconds(
             self.drain_seconds,
@@ -71,54 +72,55 @@ impl Options {
         .longest()
     }
 
-    /// What is out of range.
+    /// Returns an error message for each setting that is out of range.
     pub fn problems(&self) -> Vec<String> {
         let times = [
-            ("--canary", self.canary_seconds, 0..=7 * DAY, "7d at most"),
-            ("--pause", self.pause_seconds, 0..=DAY, "1d at most"),
-            ("--drain-timeout", self.drain_seconds, 1..=3600, "1s to 1h"),
-            ("--budget-timeout", self.budget_seconds, 1..=DAY, "1s to 1d"),
+            ("--canary", self.canary_seconds, 0..=7 * DAY, "at most 7d"),
+            ("--pause", self.pause_seconds, 0..=DAY, "at most 1d"),
+            ("--drain-timeout", self.drain_seconds, 1..=3600, "between 1s and 1h"),
+            ("--budget-timeout", self.budget_seconds, 1..=DAY, "between 1s and 1d"),
             (
                 "--max-grace-period",
                 self.max_grace_seconds,
                 0..=DAY,
-                "1s to 1d",
+                "between 1s and 1d",
             ),
             (
                 "--machine-timeout",
                 self.timeout_seconds,
                 60..=DAY,
-                "1m to 1d",
+                "between 1m and 1d",
             ),
         ];
         let times = times
             .into_iter()
             .filter(|(_, is, may, _)| !may.contains(is));
-        let times = times.map(|(name, is, _, may)| format!("{name} is {is}s, and takes {may}"));
+        let times = times.map(|(name, is, _, may)| format!("{name} is {is}s, but must be {may}"));
         let lists = [
             ("--hours", self.hours.len()),
             ("--wait-for", self.gates.len()),
         ];
         let lists = lists.into_iter().filter(|(_, count)| *count > MOST);
         let lists = lists.map(|(name, count)| {
-            format!("{name} is given {count} times, and takes {MOST} at most")
+            format!("{name} is given {count} times, but the limit is {MOST}")
         });
         times.chain(lists).collect()
     }
 }
 
-/// How many workers may be away at once.
+/// How many workers a rollout may upgrade at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Bound {
-    /// So many.
+    /// A fixed number of workers.
     Count(u8),
-    /// Of all, rounded down as Kubernetes does.
+    /// A percentage of all workers, rounded down as in Kubernetes.
     Percent(u8),
 }
 
 impl Bound {
-    /// Of so many; one at least, and 100 at most.
+    /// Returns the limit as a number for a cluster with `workers` workers. The result is between 1
+    /// and 100.
     pub fn of(self, workers: usize) -> usize {
         match self {
             Self::Count(count) => count.into(),
@@ -135,7 +137,7 @@ impl FromStr for Bound {
         match percent.unwrap_or(text).parse() {
             Ok(number @ 1..=100) if percent.is_some() => Ok(Self::Percent(number)),
             Ok(number @ 1..=100) => Ok(Self::Count(number)),
-            _ => Err("it takes 1 to 100 workers, or a share of them such as 10%".to_owned()),
+            _ => Err("expected a number of workers from 1 to 100, or a percentage such as 10%".to_owned()),
         }
     }
 }
@@ -149,7 +151,8 @@ impl fmt::Display for Bound {
     }
 }
 
-/// The record has these as people write them.
+/// Implements the string conversions with which the rollout record stores these types in their
+/// command-line syntax.
 macro_rules! as_text {
     ($($kind:ty),+) => {$(
         impl TryFrom<String> for $kind {

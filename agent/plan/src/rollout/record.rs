@@ -1,4 +1,5 @@
-//! The record, which all control planes read. Fields that a release does not know are passed over.
+//! The rollout record, which is stored in a ConfigMap that all control planes read. An agent
+//! ignores fields that it does not know.
 
 use std::net::IpAddr;
 
@@ -10,164 +11,177 @@ use super::seen::{Listed, Listing};
 use crate::minors::Raise;
 use crate::release::Version;
 
-/// A record that an older agent would misunderstand has a higher one: 1 is a release alone, and 2 has steps.
+/// The newest record format that this agent reads. A record gets a higher format if an older agent
+/// would misinterpret it. Format 1 has only an OS release; format 2 adds minor version upgrades.
 const FORMAT: u32 = 2;
 
-/// With [`NOTE`] bytes for each they fit into a ConfigMap.
+/// The maximum number of machines in a rollout. With [`MAX_NOTE_BYTES`] of text for each machine,
+/// the record still fits into a ConfigMap.
 pub(super) const MACHINES: usize = 1000;
 const NOTE: usize = 400;
 
-/// Nodes without an agent that are named.
+/// The maximum number of nodes without an agent that the record lists.
 const OTHERS: usize = 100;
 
-/// A cluster's last rollout.
+/// The stored record of the cluster's current or most recent rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
     pub(super) format: u32,
-    /// To which.
+    /// The OS version that the rollout upgrades to.
     pub version: Version,
-    /// Of its release's manifest, which has those of the parts. Empty where there is none.
+    /// The digest of the release manifest, which in turn has the digests of the release's files.
+    /// Empty if the rollout has no release.
     pub digest: String,
-    /// Who ordered it.
+    /// The identity of the client that requested the rollout.
     pub by: String,
-    /// When, in milliseconds since the epoch.
+    /// The time at which the rollout was requested, in Unix milliseconds.
     pub ordered_ms: i64,
-    /// How.
+    /// The settings that the operator chose for this rollout.
     pub options: Options,
-    /// How it stands.
+    /// The overall state of the rollout.
     pub phase: Phase,
-    /// Why, for a person.
+    /// A human-readable explanation of the current phase.
     pub message: String,
-    /// The control plane that carries it out.
+    /// The name of the control plane that drives the rollout.
     pub leader: String,
-    /// When that last looked, by its own clock. For people alone.
+    /// The time of the leader's last reconcile pass, in Unix milliseconds by the leader's clock.
+    /// Used only for display.
     pub looked_ms: i64,
-    /// In the order in which they go.
+    /// The machines of the cluster, in the order in which they upgrade.
     pub machines: Vec<Machine>,
-    /// Nodes without an agent, each with its kubelet's version.
+    /// The nodes that have no agent and are not upgraded, each with its kubelet version.
     pub others: Vec<String>,
-    /// Roles of which a machine has gone over in this step.
+    /// The roles in which at least one machine has completed the current step.
     pub(super) proved: Vec<Role>,
-    /// Of this rollout and earlier ones.
+    /// The versions from which a machine rolled back, in this rollout or an earlier one.
     pub fell_back: Vec<FellBack>,
-    /// What is raised once machines have the version.
+    /// The etcd and Kubernetes minor version upgrades to perform, in order, after the OS upgrade.
     #[serde(default)]
     pub steps: Vec<Raise>,
-    /// How many of those have begun.
+    /// The number of entries in `steps` that have started.
     #[serde(default)]
     pub(super) opened: usize,
-    /// The flags by which a further order would raise more.
+    /// The `machinectl rollout start` flags that would upgrade to newer minor versions in the same
+    /// release.
     #[serde(default)]
     pub(super) offers: String,
 }
 
-/// How a rollout stands.
+/// The overall state of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// Machines are being prepared, or go over.
+    /// Machines are being prepared or upgraded.
     Running,
-    /// The next one may not begin: a gate is closed, or a machine that the others need is not well.
+    /// The next machine cannot start, because a gate is closed or a control plane or etcd machine
+    /// is unhealthy.
     Held,
-    /// It may not begin at this time.
+    /// The next machine cannot start until a maintenance window opens.
     OutsideHours,
-    /// Only workers are left that are off or not well. They go when they can.
+    /// Only unreachable or unhealthy workers remain. Each is upgraded when it becomes healthy.
     Waiting,
-    /// By a person.
+    /// An operator paused the rollout.
     Paused,
-    /// By a machine that failed.
+    /// The rollout stopped because a machine failed.
     Stopped,
-    /// By a person, for good.
+    /// An operator ended the rollout permanently.
     Aborted,
-    /// No machine is left.
+    /// Every machine was upgraded or skipped.
     Done,
 }
 
-/// A version that did not prove itself.
+/// A record that a machine rolled back from an OS version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FellBack {
-    /// Which.
+    /// The OS version that failed.
     pub version: Version,
-    /// Where.
+    /// The name of the machine that rolled back.
     pub machine: String,
-    /// Why.
+    /// The reason for the rollback.
     pub why: String,
 }
 
-/// One machine of it.
+/// One machine's entry in the rollout record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Machine {
-    /// Its host name.
+    /// The machine's host name.
     pub name: String,
-    /// Its role.
+    /// The machine's role in the cluster, which determines when it is upgraded.
     pub role: Role,
-    /// Where its machine API is.
+    /// The IP address of the machine's machine API, if known.
     pub address: Option<IpAddr>,
-    /// How far it is.
+    /// The machine's progress in its current step of the rollout.
     pub state: State,
-    /// What it said last.
+    /// The OS version that the machine last reported.
     pub running: Option<Version>,
-    /// What it waits for, or why it failed.
+    /// A message that explains what the machine is waiting for or why it failed.
     pub note: String,
-    /// Whether it was silent when it was last asked or, once it is prepared, not well.
+    /// Whether the machine was unreachable at the last query or, if it is already prepared,
+    /// unhealthy.
     pub absent: bool,
-    /// Whether a person has said that an earlier fall back of this version does not count.
+    /// Whether the operator passed `--retry`, so that the machine's earlier rollback from this
+    /// version is ignored.
     pub(super) retried: bool,
+    /// The time and attempts used so far in the current state.
     pub(super) spent: Spent,
-    /// Which step its state is about, counted from 1; 0 is the release.
+    /// The step that `state` refers to. 0 is the OS release; 1 is the first minor version upgrade.
     #[serde(default)]
     pub(super) step: usize,
 }
 
-/// How far a machine is.
+/// One machine's progress in the current step of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// It has yet to get the release.
+    /// The machine has not been prepared for this step yet.
     Pending,
-    /// The release is beside its system.
+    /// The release is staged in the machine's inactive slot.
     Prepared {
-        /// Of the config that the new version was asked about.
+        /// The config generation that was checked against the new version.
         generation: u64,
     },
-    /// It is ordered to restart with it, or about to be.
+    /// The machine was asked to reboot into the new version, or is about to be asked.
     Upgrading {
-        /// As it was prepared.
+        /// The config generation that was checked when the machine was prepared.
         generation: u64,
-        /// In which it is ordered.
+        /// The machine's boot ID at the time of the upgrade request.
         boot: String,
-        /// Whether it is known to have taken the order.
+        /// Whether the machine is known to have accepted the upgrade request.
         accepted: bool,
     },
-    /// It runs the version, and has yet to be well for long enough.
+    /// The machine runs the new version but has not been healthy for long enough yet.
     Proving {
-        /// Whether this rollout has restarted it for that.
+        /// Whether this rollout upgraded the machine, rather than finding it already on the new
+        /// version.
         ordered: bool,
     },
-    /// It runs the version, and was well.
+    /// The machine runs the new version and has passed the health checks.
     Done,
-    /// It has stopped the rollout.
+    /// The machine's upgrade failed, which stopped the rollout.
     Failed,
-    /// The rollout goes on without it.
+    /// The rollout continues without this machine.
     Skipped,
 }
 
-/// What counts against limits. Times are sums of what leaders have seen pass: neither a site without power nor a wrong clock uses them up.
+/// The time and attempts that count against a machine's limits. Times are sums of intervals that
+/// leaders observed, so neither a power outage nor a wrong clock uses them up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Spent {
+    /// How long the machine has been draining.
     pub draining_ms: u64,
+    /// How long the machine has been unhealthy or unreachable.
     pub unwell_ms: u64,
-    /// Since it was first seen to be well, and has been ever since.
+    /// How long the machine has been continuously healthy. `None` if it has not been seen healthy.
     pub well_ms: Option<u64>,
-    /// To prepare it.
+    /// The number of failed attempts to prepare the machine.
     pub tries: u8,
 }
 
 impl Phase {
-    /// Whether it goes on without a person.
+    /// Whether the rollout makes progress in this phase without an operator's action.
     pub const fn goes_on(self) -> bool {
         matches!(
             self,
@@ -175,14 +189,14 @@ impl Phase {
         )
     }
 
-    /// Whether no machine will begin any more.
+    /// Whether the rollout has ended, so that no more machines will start upgrading.
     pub const fn is_over(self) -> bool {
         matches!(self, Self::Aborted | Self::Done)
     }
 }
 
 impl State {
-    /// Every word there is.
+    /// The names of all machine states, as they appear in status output and metrics.
     pub const WORDS: [&str; 7] = [
         "pending",
         "prepared",
@@ -193,7 +207,7 @@ impl State {
         "skipped",
     ];
 
-    /// Its word in status and metrics.
+    /// Returns the state's name in status output and metrics.
     pub const fn word(&self) -> &'static str {
         Self::WORDS[match self {
             Self::Pending => 0,
@@ -206,12 +220,12 @@ impl State {
         }]
     }
 
-    /// Whether it counts against the bound.
+    /// Whether a machine in this state counts against the max unavailable limit.
     pub const fn is_away(&self) -> bool {
         matches!(self, Self::Upgrading { .. } | Self::Proving { .. })
     }
 
-    /// Whether it has yet to begin.
+    /// Whether a machine in this state has yet to start its upgrade.
     pub const fn is_ahead(&self) -> bool {
         matches!(self, Self::Pending | Self::Prepared { .. })
     }
@@ -237,7 +251,7 @@ impl Machine {
         self.role == Role::Worker
     }
 
-    /// Whether it has yet to begin, and could.
+    /// Whether the machine has yet to start its upgrade and is available to do so.
     pub(super) const fn is_next(&self) -> bool {
         self.state.is_ahead() && !self.absent
     }
@@ -253,32 +267,35 @@ impl Machine {
 }
 
 impl Rollout {
-    /// Of its JSON.
+    /// Parses a rollout record from JSON. Fails if the record is corrupt or its format is newer
+    /// than this agent supports.
     pub fn read(text: &str) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Head {
             format: u32,
         }
-        let damaged = |e: serde_json::Error| format!("it is damaged: {e}");
+        let damaged = |e: serde_json::Error| format!("the rollout record is corrupt: {e}");
         match serde_json::from_str::<Head>(text).map_err(damaged)?.format {
             1..=FORMAT => serde_json::from_str(text).map_err(damaged),
             other => Err(format!(
-                "it has format {other}, of a later release than this machine's"
+                "the rollout record has format {other}, which only a newer release than this machine's can read"
             )),
         }
     }
 
-    /// Whether a leader has anything to do.
+    /// Whether the rollout still needs a leader, because it has not ended or a machine is still
+    /// upgrading.
     pub fn is_open(&self) -> bool {
         !self.phase.is_over() || self.away().next().is_some()
     }
 
-    /// Those that count against the bound.
+    /// Returns the machines that are upgrading and so count against the max unavailable limit.
     pub fn away(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|one| one.state.is_away())
     }
 
-    /// Who begins next.
+    /// Returns the machine that upgrades next. Returns `None` if no machine is left or the rollout
+    /// has stopped or ended.
     pub fn next(&self) -> Option<&Machine> {
         let next = |one: &&Machine| one.is_next() || (one.state.is_ahead() && !one.is_worker());
         self.machines
@@ -287,7 +304,8 @@ impl Rollout {
             .filter(|_| self.phase.goes_on() || self.phase == Phase::Paused)
     }
 
-    /// How many workers may be away now.
+    /// Returns how many workers may be upgrading at the same time. The limit is 1 until the canary
+    /// worker has passed.
     pub(super) fn bound(&self) -> usize {
         if self.options.canary_seconds > 0 && !self.proved.contains(&Role::Worker) {
             return 1;
@@ -297,7 +315,8 @@ impl Rollout {
             .of(self.machines.iter().filter(|one| one.is_worker()).count())
     }
 
-    /// Machines that have joined the cluster are added, and those that have left it go, unless they are away by this order.
+    /// Adds machines that have joined the cluster and removes those that have left. A machine that
+    /// is rebooting for this rollout is kept.
     pub(super) fn list(&mut self, listing: &Listing) {
         let same =
             |one: &Machine, listed: &Listed| one.name == listed.name && one.role == listed.role;
@@ -313,7 +332,7 @@ impl Rollout {
                 None => {}
             }
         }
-        // Whose absence the others feel most goes first, while all of them are there.
+        // Upgrade the most critical roles first, while all other machines are still available.
         let turn = |role| match role {
             Role::Etcd => 0,
             Role::ControlPlane => 1,
@@ -331,7 +350,7 @@ impl Rollout {
     }
 }
 
-/// One line of bounded length, of what a machine has said.
+/// Collapses text from a machine into one line and truncates it to `MAX_NOTE_BYTES`.
 pub(super) fn clipped(text: &str) -> String {
     let line = text
         .split(|c: char| c.is_whitespace() || c.is_control())
@@ -344,7 +363,7 @@ pub(super) fn clipped(text: &str) -> String {
     }
 }
 
-/// Some names for a sentence.
+/// Joins names for a message. More than five names are shortened to the first four and a count.
 pub(super) fn some<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<_> = names.into_iter().collect();
     match names.split_at_checked(4) {

@@ -1,26 +1,29 @@
-//! The steps after the release: etcd, then API servers and controllers for each minor of Kubernetes, then kubelets. One begins when no
-//! machine is left that could take the one before, so that the version skew policy holds throughout.
+//! Plans the minor version upgrades that follow a rollout's OS upgrade: first etcd, then the API
+//! servers and controllers for each Kubernetes minor version, then the kubelets.
+//!
+//! A step starts only after every available machine has completed the previous step, so the
+//! Kubernetes version skew policy always holds.
 
 use std::collections::BTreeMap;
 
 use super::record::{Machine, Rollout, State, some};
 use crate::minors::{Has, Minors, Part, Raise};
 
-/// The minors that a person asks for.
+/// The etcd and Kubernetes minor versions that the operator asks a rollout to upgrade to.
 #[derive(Debug, Clone, Default)]
 pub struct Goal {
-    /// Of Kubernetes 1.
+    /// The target Kubernetes minor version, such as 37 for 1.37.
     pub kubernetes: Option<u16>,
-    /// Of etcd 3.
+    /// The target etcd minor version, such as 6 for 3.6.
     pub etcd: Option<u16>,
-    /// Those of the release, where there is one.
+    /// The minor versions bundled in the rollout's release, if the rollout has a release.
     pub release: Option<Has>,
 }
 
-/// What the machines say of their minors, by name.
+/// The minor versions that each machine reported, by machine name.
 pub(super) type Said<'a> = BTreeMap<&'a str, &'a Minors>;
 
-/// The lowest and the highest that machines have of these parts.
+/// Returns the lowest and highest minor version of these components across all machines.
 fn range(said: &Said<'_>, parts: &[Part]) -> Option<(u16, u16)> {
     let all = said
         .values()
@@ -30,7 +33,8 @@ fn range(said: &Said<'_>, parts: &[Part]) -> Option<(u16, u16)> {
 }
 
 impl Goal {
-    /// What machines are asked about before the order is taken.
+    /// Returns the final upgrade of each component. Machines run their preflight checks against
+    /// these upgrades before the rollout starts.
     pub fn ends(&self) -> impl Iterator<Item = Raise> {
         let ends = [
             (Part::Etcd, self.etcd),
@@ -45,7 +49,7 @@ impl Goal {
         })
     }
 
-    /// The steps that lead there, and all that speaks against them.
+    /// Returns the upgrade steps that reach the target versions, and all reasons to refuse them.
     pub(super) fn route(&self, said: &Said<'_>) -> (Vec<Raise>, Vec<String>) {
         let (mut steps, mut refused) = (Vec::new(), Vec::new());
         for (flag, goal, parts) in [
@@ -60,11 +64,11 @@ impl Goal {
             let shown = |minor| parts[0].version(minor);
             match range(said, parts) {
                 None => refused.push(format!(
-                    "{flag}: no machine runs {} from its own system: one from a registry follows cluster.kubernetesVersion",
+                    "{flag}: no machine runs the {} that is bundled with the OS; a component pulled from a registry follows cluster.kubernetesVersion instead",
                     parts[0].program()
                 )),
                 Some((_, highest)) if highest > goal => {
-                    refused.push(format!("{flag} {}: the cluster has {}, and a minor does not go back", shown(goal), shown(highest)));
+                    refused.push(format!("{flag} {}: the cluster already runs {}, and minor versions cannot be downgraded", shown(goal), shown(highest)));
                 }
                 Some((lowest, _)) => {
                     steps.extend((lowest + 1..=goal).flat_map(|minor| parts.iter().map(move |part| Raise { part: *part, minor })));
@@ -87,7 +91,7 @@ impl Goal {
         let wanted = step.part.version(step.minor);
         if let Some(release) = &self.release {
             return Some(format!(
-                "the release has {}, and not {wanted}",
+                "the release includes {}, but not {wanted}",
                 release.lacks(step)?
             ));
         }
@@ -102,12 +106,13 @@ impl Goal {
             .collect();
         let (_, has) = lacking.first()?;
         Some(format!(
-            "{}: the system has {has}, and not {wanted}: name a release that has it",
+            "{}: the installed OS includes {has}, but not {wanted}: specify a release that includes it",
             some(lacking.iter().map(|(name, _)| *name))
         ))
     }
 
-    /// What a person could order afterwards, as flags: minors of the release that the cluster is not raised to.
+    /// Returns the command-line flags for a later rollout to the release's newest minor versions.
+    /// Empty if this rollout already reaches them.
     pub(super) fn offers(&self, said: &Said<'_>) -> String {
         let offer = |(flag, part, goal): (&str, Part, Option<u16>)| {
             let newest = *self.release.as_ref()?.of(part).iter().max()?;
@@ -126,17 +131,19 @@ impl Goal {
 }
 
 impl Rollout {
-    /// Whether machines are given a release; else they have the version already, and only minors are raised.
+    /// Whether the rollout installs an OS release. If not, it only upgrades minor versions.
     pub fn has_release(&self) -> bool {
         !self.digest.is_empty()
     }
 
-    /// What a machine is at; none while that is the release.
+    /// Returns the minor version upgrade that the machine is working on, or `None` if it is still
+    /// at the OS upgrade.
     pub fn raise_of(&self, machine: &Machine) -> Option<Raise> {
         self.steps.get(machine.step.checked_sub(1)?).copied()
     }
 
-    /// Every step in words, and the place of the one that the cluster is at. Nothing for a release alone.
+    /// Returns a description of every step and the index of the current step. The list is empty if
+    /// the rollout only installs an OS release.
     pub fn route(&self) -> (Vec<String>, usize) {
         let release = (self.has_release() && !self.steps.is_empty())
             .then(|| format!("version {}", self.version));
@@ -149,7 +156,8 @@ impl Rollout {
         )
     }
 
-    /// Machines that are done go on to their next step, and where none could, the cluster does. Workers that are off hold nothing up.
+    /// Moves each finished machine to its next step, and opens the cluster's next step when no
+    /// machine has work left. Unavailable workers do not delay the next step.
     pub(super) fn go_on_to_next_step(&mut self) {
         loop {
             for one in self

@@ -1,4 +1,4 @@
-//! What a rollout's leader sees in one look.
+//! The observations that a rollout's leader collects in one reconcile pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +11,8 @@ use crate::minors::Minors;
 use crate::release::Version;
 use crate::stages::Stage;
 
-/// What has to be settled for the others to count on a machine. A backup that fails, say, keeps nobody up.
+/// The stages that must be settled for a rollout to consider a machine healthy. Other stages, such
+/// as backups, do not delay a rollout.
 pub const NEEDED: [Stage; 10] = [
     Stage::Endpoint,
     Stage::Etcd,
@@ -25,135 +26,141 @@ pub const NEEDED: [Stage; 10] = [
     Stage::MaintenanceLock,
 ];
 
-/// Workers that one look asks in their turn, and those next to begin that it asks beyond the bound.
+/// The batch size for status queries to workers. Each pass queries this many workers in rotation,
+/// and this many upcoming workers beyond the max unavailable limit.
 const SOME: usize = 16;
 
-/// One look.
+/// Everything that a rollout's leader observed in one reconcile pass.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
-    /// Unix seconds.
+    /// The leader's current time, in Unix seconds.
     pub now: i64,
     /// Whether no time server has confirmed the leader's clock since it booted.
     pub clock_unconfirmed: bool,
-    /// Since this leader's last look that was written down.
+    /// The time since this leader's last pass whose result was written to the record.
     pub passed: Duration,
-    /// Who belongs to the cluster, where that was asked.
+    /// The cluster's machines, if they were listed in this pass.
     pub listing: Option<Listing>,
-    /// What came of earlier effects. Gathered before the machines are asked, so that no report is older.
+    /// The outcomes of earlier requests, by machine name. They are collected before the machines
+    /// are queried, so no report is older than an outcome.
     pub answers: BTreeMap<String, Answer>,
-    /// Of the machines that were asked: what they say, or why they do not.
+    /// The status report or query error of each machine that was queried in this pass.
     pub reports: BTreeMap<String, Result<Report, String>>,
-    /// Those that the release is being given to.
+    /// The names of the machines on which the release is currently being staged.
     pub preparing: BTreeSet<String>,
-    /// Why this leader does not have the release.
+    /// The reason why the leader does not have the release file, if it is missing.
     pub lacks_release: Option<String>,
-    /// Whether the gates are open, where that was asked.
+    /// The result of checking the gates, if they were checked in this pass. The error explains why
+    /// a gate is closed.
     pub gates: Option<Result<(), String>>,
 }
 
-/// Who belongs to the cluster.
+/// The list of a cluster's machines and nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Listing {
-    /// Those with an agent.
+    /// The machines that run the agent.
     pub machines: Vec<Listed>,
-    /// Other nodes, each with its kubelet's version.
+    /// The nodes that do not run the agent, each with its kubelet version.
     pub others: Vec<String>,
 }
 
-/// A machine with an agent.
+/// A cluster machine that runs the agent.
 #[derive(Debug, Clone)]
 pub struct Listed {
-    /// Its host name.
+    /// The machine's host name.
     pub name: String,
-    /// By the cluster's word, not its own.
+    /// The machine's role according to the cluster, not according to the machine itself.
     pub role: Role,
-    /// Where its machine API is.
+    /// The IP address of the machine's machine API, if known.
     pub address: Option<IpAddr>,
 }
 
-/// What a machine says of itself.
+/// The status that a machine reports to the rollout's leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Its boot's id.
+    /// The ID of the machine's current boot.
     pub boot: String,
-    /// Of its config.
+    /// The generation of the machine's active config.
     pub generation: u64,
-    /// Its version.
+    /// The OS version that the machine is running.
     pub running: Version,
-    /// The one beside it.
+    /// The OS version in the machine's inactive slot.
     pub other: Option<Version>,
-    /// What became of the last version that it tried.
+    /// The state of the machine's most recent trial boot.
     pub trial: Trial,
-    /// Its order to go down.
+    /// The machine's open operation that ends in a reboot or shutdown, if any.
     pub order: Option<Open>,
-    /// Why its last upgrade or reboot was called off, where it remembers.
+    /// The reason why the machine's last upgrade or reboot was cancelled, if the machine still has
+    /// that event.
     pub called_off: Option<String>,
-    /// What keeps the cluster from counting on it.
+    /// The reason why the machine is not ready to serve the cluster, or `None` if it is ready.
     pub lacks: Option<String>,
-    /// Its minors, where it was asked and knows of them.
+    /// The machine's etcd and Kubernetes minor versions, if they were requested and the agent
+    /// reports them.
     pub minors: Option<Minors>,
 }
 
-/// What became of a version.
+/// The state of a machine's most recent trial boot of a new OS version.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Trial {
-    /// It was kept, or there was none.
+    /// The trial boot succeeded, or there was no trial boot.
     #[default]
     Over,
-    /// It has yet to prove this.
+    /// The new version is still waiting for the health checks that the text describes.
     Trying(String),
-    /// The machine has left it, for this reason.
+    /// The machine rolled back from this version, for this reason.
     WentBack(Version, String),
 }
 
-/// An order to go down.
+/// An operation in progress, such as an upgrade, that will reboot or shut down the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Open {
-    /// Its id.
     pub id: String,
-    /// Whether it is an upgrade.
+    /// Whether the operation is an OS upgrade.
     pub upgrade: bool,
-    /// How far it is, with the budgets that hold pods.
+    /// The operation's progress message, including any PodDisruptionBudgets that block the drain.
     pub progress: String,
 }
 
-/// What came of an effect.
+/// The outcome of a request that the rollout's leader sent to a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The release is beside its system, and takes the config of this generation.
+    /// The release is staged in the inactive slot, and the new version accepts the config with this
+    /// generation.
     Prepared(u64),
-    /// It does not take the release.
+    /// The machine rejected the release, for this reason.
     Refused(String),
-    /// It has taken the order to restart.
+    /// The machine accepted the request to reboot into the new version.
     Accepted,
-    /// It may work another time.
+    /// The request failed for this reason, but a retry may succeed.
     NotNow(String),
 }
 
 impl Report {
-    /// What it is busy with: it takes no release meanwhile.
+    /// Describes the operation or trial boot that the machine is busy with. A busy machine cannot
+    /// stage a release.
     pub(super) fn busy(&self) -> Option<String> {
         match (&self.order, &self.trial) {
             (Some(order), _) if order.progress.is_empty() => {
-                Some(format!("it carries out {}", order.id))
+                Some(format!("the machine is running operation {}", order.id))
             }
             (Some(order), _) => Some(order.progress.clone()),
             (_, Trial::Trying(waits)) if waits.is_empty() => {
-                Some("its version has yet to prove itself".to_owned())
+                Some("waiting for post-upgrade health checks".to_owned())
             }
             (_, Trial::Trying(waits)) => {
-                Some(format!("its version has yet to prove itself: {waits}"))
+                Some(format!("waiting for post-upgrade health checks: {waits}"))
             }
             _ => None,
         }
     }
 
-    /// Why the cluster cannot count on it.
+    /// Returns why the machine is busy or not ready, or `None` if it is healthy.
     pub(super) fn unwell(&self) -> Option<String> {
         self.busy().or_else(|| self.lacks.clone())
     }
 
-    /// Why it has left this version, if it has.
+    /// Returns why the machine rolled back from `version`, or `None` if it did not.
     pub(super) fn left(&self, version: Version) -> Option<&str> {
         match &self.trial {
             Trial::WentBack(tried, why) if *tried == version && self.running != version => {
@@ -165,9 +172,11 @@ impl Report {
 }
 
 impl Rollout {
-    /// Whom the look of this number asks: all that the next step depends on, and some of the rest in their turn.
+    /// Returns the machines to query in pass number `pass`: every machine that the next decision
+    /// depends on, plus a rotating batch of the others.
     pub fn to_ask(&self, look: usize) -> Vec<&Machine> {
-        // Counted apart: before the first restart hundreds have the release, and must not keep it from the others.
+        // Pending and prepared machines have separate quotas. Before the first reboot, hundreds may
+        // be prepared, and they must not crowd out the machines that still need the release.
         let (mut pending, mut prepared) = (SOME, self.bound() + SOME);
         let (mut asked, rest): (Vec<_>, Vec<_>) = self.machines.iter().partition(|one| {
             let left = if one.state == State::Pending {

@@ -1,24 +1,25 @@
-//! What people say to a rollout.
+//! Applies the pause, resume and abort commands to a rollout, and suggests the operator's next
+//! command.
 
 use super::record::{Phase, Rollout, State, some};
 use crate::minors::Part;
 
-/// An order about it.
+/// An operator's command to an existing rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Steer {
-    /// No machine begins; those that have are followed.
+    /// Starts no more machines, but keeps tracking the machines that are already upgrading.
     Pause,
-    /// It goes on.
+    /// Continues a paused or stopped rollout.
     Resume {
-        /// With those that failed; else without them.
+        /// Whether to retry the failed machines instead of skipping them.
         retry: bool,
     },
-    /// No machine begins any more, and those that have not gone down yet stay.
+    /// Ends the rollout and cancels the upgrades of machines that have not rebooted yet.
     Abort,
 }
 
 impl Rollout {
-    /// As it is after the order. One that is carried out already changes nothing.
+    /// Returns the rollout after applying the command. Repeating a command changes nothing.
     pub fn steered(mut self, steer: Steer, by: &str) -> Result<Self, String> {
         (self.phase, self.message) = match (steer, self.phase) {
             (Steer::Abort, Phase::Aborted) | (Steer::Pause, Phase::Paused | Phase::Stopped) => {
@@ -26,13 +27,13 @@ impl Rollout {
             }
             (_, Phase::Aborted | Phase::Done) => {
                 return Err(format!(
-                    "the rollout of {} is {}: machinectl rollout start begins another",
+                    "the rollout of {} is already {}: start a new one with machinectl rollout start",
                     self.version,
                     self.phase.as_str()
                 ));
             }
-            (Steer::Abort, _) => (Phase::Aborted, format!("by {by}")),
-            (Steer::Pause, _) => (Phase::Paused, format!("by {by}")),
+            (Steer::Abort, _) => (Phase::Aborted, format!("requested by {by}")),
+            (Steer::Pause, _) => (Phase::Paused, format!("requested by {by}")),
             (Steer::Resume { retry }, phase) => {
                 self.go_on(retry)?;
                 if phase.goes_on() {
@@ -52,7 +53,7 @@ impl Rollout {
         let needed = some(needed.map(|one| one.name.as_str()));
         if !retry && !needed.is_empty() {
             return Err(format!(
-                "it cannot go on without {needed}: machinectl rollout resume --retry tries that again"
+                "the rollout cannot skip a failed control plane or etcd machine ({needed}): retry it with machinectl rollout resume --retry"
             ));
         }
         for one in self
@@ -70,7 +71,7 @@ impl Rollout {
         Ok(())
     }
 
-    /// What a person can do about how it stands.
+    /// Returns a hint about what the operator can do in the current phase, or an empty string.
     pub fn next_step(&self) -> String {
         let failed = |worker| {
             self.machines
@@ -81,33 +82,34 @@ impl Rollout {
         match (self.phase, kubernetes) {
             (Phase::Done, Some(last)) => {
                 return format!(
-                    "name {} in cluster.kubernetesVersion of your configs: new machines begin with what that says",
+                    "set cluster.kubernetesVersion to {} in your configs, because new machines start with the version given there",
                     last.part.version(last.minor)
                 );
             }
             (Phase::Done, None) if are_version_flags(&self.offers) => {
                 return format!(
-                    "this version has later minors: machinectl rollout start {}",
+                    "this release includes newer minor versions; upgrade to them with: machinectl rollout start {}",
                     self.offers
                 );
             }
             _ => {}
         }
         match self.phase {
-            Phase::Stopped if failed(false) => "machinectl rollout resume --retry tries it again; machinectl rollout abort ends it",
+            Phase::Stopped if failed(false) => "retry the failed machine with machinectl rollout resume --retry, or end the rollout with machinectl rollout abort",
             Phase::Stopped if failed(true) => {
-                "machinectl rollout resume goes on without what failed, and with --retry tries that again; machinectl rollout abort ends it"
+                "skip the failed workers with machinectl rollout resume, retry them by adding --retry, or end the rollout with machinectl rollout abort"
             }
-            Phase::Stopped => "what failed is well on the new version by now: machinectl rollout resume",
+            Phase::Stopped => "the failed machines are now healthy on the new version; continue with: machinectl rollout resume",
             Phase::Paused => "machinectl rollout resume",
-            Phase::Waiting => "for a machine that is gone for good: kubectl delete node",
+            Phase::Waiting => "if a machine is permanently gone, remove it with: kubectl delete node",
             _ => "",
         }
         .to_owned()
     }
 }
 
-/// The record's text goes into a command that people paste into a shell, so it must be nothing but these flags.
+/// Whether the text contains only `--etcd` and `--kubernetes` flags with versions. The text comes
+/// from the stored record and goes into a command that operators paste into a shell.
 fn are_version_flags(text: &str) -> bool {
     let is_version = |word: &str| word.bytes().all(|byte| b"v.0123456789".contains(&byte));
     let mut words = text.split(' ');

@@ -1,4 +1,5 @@
-//! One step of a rollout: who is how far, and who begins.
+//! Plans one reconcile pass of a rollout: updates each machine's progress and chooses the machines
+//! to prepare and upgrade next.
 
 use std::time::Duration;
 
@@ -6,41 +7,44 @@ use super::follow::{self, News, Terms};
 use super::record::{FellBack, Machine, Phase, Rollout, State, clipped, some};
 use super::seen::Seen;
 
-/// Machines that are given the release at once.
+/// The maximum number of machines on which the release is staged at the same time.
 const PREPARING: usize = 4;
 
-/// What one look counts at most. More has passed only where nobody could look: the cluster was away.
+/// The most time that one pass counts against timeouts. A longer gap means that the cluster was
+/// down and no leader could observe it.
 const COUNTED: Duration = Duration::from_secs(30);
 
-/// Versions that are remembered to have failed.
+/// The maximum number of rolled-back versions that the rollout record keeps.
 const REMEMBERED: usize = 16;
 
-/// What is done to a machine. Each may be lost, or done twice.
+/// A request that the rollout's leader sends to a machine. Any request may be lost or delivered
+/// twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// The release is put beside its system. At a later step it is asked what speaks against that, and copies etcd's data.
+    /// Stages the release in the machine's inactive slot. For a minor version upgrade, runs the
+    /// preflight checks and backs up etcd instead.
     Prepare {
-        /// Which.
+        /// The name of the machine to prepare.
         machine: String,
-        /// Of its config now.
+        /// The generation of the machine's active config.
         generation: u64,
     },
-    /// It is ordered to restart with the release, or to take its step.
+    /// Asks the machine to reboot into the staged release, or to perform its minor version upgrade.
     Upgrade {
-        /// Which.
+        /// The name of the machine to upgrade.
         machine: String,
     },
-    /// That order is called off.
+    /// Cancels an upgrade operation that the machine has not completed.
     CallOff {
-        /// Which.
+        /// The name of the machine that runs the operation.
         machine: String,
-        /// The order's id.
+        /// The ID of the operation to cancel.
         order: String,
     },
 }
 
 impl Effect {
-    /// To which.
+    /// Returns the name of the machine that the request is sent to.
     pub fn machine(&self) -> &str {
         let (Self::Prepare { machine, .. }
         | Self::Upgrade { machine }
@@ -49,18 +53,19 @@ impl Effect {
     }
 }
 
-/// What a look comes to.
+/// The result of planning one reconcile pass of a rollout.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// To be written first.
+    /// The updated rollout record, which must be stored before any effect is carried out.
     pub rollout: Rollout,
-    /// To be done only once it is.
+    /// The requests to send to machines after the record has been stored.
     pub effects: Vec<Effect>,
-    /// A machine would begin: plan again, with what the gates say.
+    /// Whether a machine is ready to start, so the caller must check the gates and plan again.
     pub asks_gates: bool,
 }
 
-/// Pure and total: the same record and look give the same step.
+/// Plans one reconcile pass of a rollout. The function is pure and total: the same record and
+/// observation always give the same plan.
 pub fn step(before: &Rollout, seen: &Seen) -> Step {
     let mut step = Step {
         rollout: before.clone(),
@@ -89,7 +94,8 @@ pub fn step(before: &Rollout, seen: &Seen) -> Step {
 impl Step {
     fn follow(&mut self, seen: &Seen) {
         let rollout = &mut self.rollout;
-        // Of one that has come back, too: it may be the next to begin in this very step.
+        // Include a machine that has just become reachable again, because it may start in this same
+        // pass.
         let could = |one: &Machine| {
             one.is_next()
                 || (one.state.is_ahead()
@@ -150,7 +156,7 @@ impl Step {
                     );
                     all.truncate(REMEMBERED);
                     format!(
-                        "it went back to {}: {why}",
+                        "the machine rolled back to version {}: {why}",
                         machine.running.unwrap_or_default()
                     )
                 }
@@ -181,14 +187,15 @@ impl Step {
             .extend(effects.take(PREPARING.saturating_sub(seen.preparing.len())));
     }
 
-    /// Has those begin that may, and says how it stands then.
+    /// Starts the upgrade of every machine that may start, and returns the rollout's new phase and
+    /// message.
     fn begin(&mut self, seen: &Seen) -> (Phase, String) {
         let held = match may_begin(&self.rollout, seen) {
             Err(held) => held,
             Ok(next) => match &seen.gates {
                 None if !self.rollout.options.gates.is_empty() => {
                     self.asks_gates = true;
-                    (Phase::Held, "its gates have not been asked".to_owned())
+                    (Phase::Held, "the rollout's gates have not been checked yet".to_owned())
                 }
                 Some(Err(why)) => (Phase::Held, why.clone()),
                 _ => {
@@ -205,7 +212,7 @@ impl Step {
             }
             _ => (
                 Phase::Running,
-                format!("away: {}", some(away.iter().map(|one| one.name.as_str()))),
+                format!("upgrading machines: {}", some(away.iter().map(|one| one.name.as_str()))),
             ),
         }
     }
@@ -227,7 +234,8 @@ impl Step {
     }
 }
 
-/// The places of those that may begin if the gates are open, or how it stands without.
+/// Returns the indexes of the machines that may start if the gates are open. If none may start, the
+/// error is the rollout's phase and message.
 fn may_begin(rollout: &Rollout, seen: &Seen) -> Result<Vec<usize>, (Phase, String)> {
     let machines = &rollout.machines;
     let named = |which: fn(&Machine) -> bool| {
@@ -245,24 +253,24 @@ fn may_begin(rollout: &Rollout, seen: &Seen) -> Result<Vec<usize>, (Phase, Strin
                 named(|one| one.state == State::Skipped),
             ) {
                 (absent, _) if !absent.is_empty() => {
-                    (Phase::Waiting, format!("{absent} will go once on and well"))
+                    (Phase::Waiting, format!("waiting for these workers to be reachable and healthy before upgrading them: {absent}"))
                 }
-                (_, skipped) if !skipped.is_empty() => (Phase::Done, format!("without {skipped}")),
+                (_, skipped) if !skipped.is_empty() => (Phase::Done, format!("skipped machines: {skipped}")),
                 _ => (Phase::Done, String::new()),
             },
         );
     };
     let unwell = |one: &Machine| match seen.reports.get(&one.name) {
         Some(Ok(report)) => report.unwell(),
-        Some(Err(why)) => Some(format!("it does not answer: {why}")),
-        None => Some("it has not been asked yet".to_owned()),
+        Some(Err(why)) => Some(format!("the machine is not responding: {why}")),
+        None => Some("the machine's status has not been queried yet".to_owned()),
     };
     let needed = machines.iter().filter(|one| !one.is_worker());
     if let Some((one, why)) = needed.clone().find_map(|one| Some((one, unwell(one)?))) {
         return Err((Phase::Held, format!("{}: {why}", one.name)));
     }
 
-    // Others than workers go alone, and all of them before any worker.
+    // Control plane and etcd machines upgrade one at a time, and before any worker.
     let alone = !next.is_worker() || needed.clone().any(|one| one.state.is_away());
     let places = if alone { 1 } else { rollout.bound() }.saturating_sub(rollout.away().count());
     let ready = |(_, one): &(usize, &Machine)| {
@@ -277,20 +285,21 @@ fn may_begin(rollout: &Rollout, seen: &Seen) -> Result<Vec<usize>, (Phase, Strin
         .map(|(index, _)| index)
         .take(places)
         .collect();
-    // What a release has against a machine shows before the first one restarts.
+    // Prepare all available machines before the first reboot, so that a machine that rejects the
+    // release is found early.
     let begun = !rollout.proved.is_empty() || rollout.away().next().is_some();
     let pending = named(|one| one.is_next() && one.state == State::Pending);
     if ready.is_empty() || !(begun || pending.is_empty()) {
         return Err(match &seen.lacks_release {
-            _ if pending.is_empty() => (Phase::Running, format!("{} is next", next.name)),
-            _ if next.step > 0 => (Phase::Running, format!("preparing {pending}")),
+            _ if pending.is_empty() => (Phase::Running, format!("machine {} will be upgraded next", next.name)),
+            _ if next.step > 0 => (Phase::Running, format!("preparing {pending} for the minor version upgrade")),
             Some(why) => (
                 Phase::Held,
-                format!("{} does not have the release: {why}", rollout.leader),
+                format!("the rollout leader {} does not have the release: {why}", rollout.leader),
             ),
             None => (
                 Phase::Running,
-                format!("the release is being given to {pending}"),
+                format!("staging the release on {pending}"),
             ),
         });
     }
@@ -299,7 +308,7 @@ fn may_begin(rollout: &Rollout, seen: &Seen) -> Result<Vec<usize>, (Phase, Strin
         let hours: Vec<_> = hours.iter().map(ToString::to_string).collect();
         return Err((
             Phase::OutsideHours,
-            format!("machines begin only {}", hours.join(", or ")),
+            format!("waiting for a maintenance window: {}", hours.join(", or ")),
         ));
     }
     Ok(ready)

@@ -1,36 +1,42 @@
-//! Decides whether a control plane acts on a rollout record.
+//! Decides whether a control plane may act on a rollout record.
 //!
-//! Agents seal the records that they write, because add-ons may be allowed to write ConfigMaps in
-//! `kube-system`. Older agents do not seal them, and a rollout has to finish while both kinds lead it.
+//! Agents seal (authenticate) the records that they write, because add-ons may be allowed to write
+//! ConfigMaps in `kube-system`. Older agents do not seal records, and a rollout must be able to
+//! finish while old and new agents take turns as its leader.
 
 use super::Rollout;
 use crate::release::Version;
 
-/// The feature that an agent reports if it seals rollout records.
+/// The feature name that an agent reports if it seals (authenticates) the rollout records that it
+/// writes.
 pub const SEALED_ROLLOUTS: &str = "sealed-rollouts";
 
-/// The result of checking an open rollout's record.
+/// Whether a control plane may act on the record of a rollout in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
-    /// The record may be acted on.
+    /// The control plane may act on the record.
     Trusted,
-    /// The record may be acted on only if some control plane runs an agent that does not seal.
+    /// The record is not sealed. The control plane may act on it only if some control plane runs an
+    /// older agent that does not seal records.
     OnlyWithOlderAgent,
 }
 
-/// Tracks whether this machine may still be in the rollout that replaced its older agent.
+/// Decides whether to trust rollout records. It makes an exception for the unsealed record of the
+/// rollout that replaced this machine's older agent.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TrustCheck {
     upgraded_to: Option<Version>,
 }
 
 impl TrustCheck {
-    /// `upgraded_to` is the running version, if an agent that does not seal started the upgrade to it.
+    /// Creates the check. `upgraded_to` is the running OS version if an agent that does not seal
+    /// records started the upgrade to it.
     pub const fn new(upgraded_to: Option<Version>) -> Self {
         Self { upgraded_to }
     }
 
-    /// Checks the open rollout, if there is one, and whether its record has a valid seal.
+    /// Returns whether to trust the rollout record. `open` is the rollout in progress, if any,
+    /// together with whether its record has a valid seal.
     pub fn check(&mut self, open: Option<(&Rollout, bool)>) -> Trust {
         match open {
             Some((rollout, false)) if self.upgraded_to == Some(rollout.version) => Trust::Trusted,

@@ -1,4 +1,5 @@
-//! What a kubelet may not serve as, whatever its node says: a node says of itself where it is.
+//! Determines the names and addresses that a kubelet's serving certificate must not contain. A node
+//! reports its own addresses, so the Node object alone cannot be trusted.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,18 +10,18 @@ use crate::desired::Desired;
 use crate::observed::{KnownBy, NodeSeen, PeerSeen};
 use crate::render::API_SERVER;
 
-/// A node of the cluster.
+/// A cluster node, with the facts needed to validate kubelet serving CSRs.
 #[derive(Debug, Clone, Copy)]
 pub struct KnownNode<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// Whether it is a control plane, by a label that no kubelet may set.
+    /// Whether the node is a control plane, according to a label that kubelets are not allowed to
+    /// set.
     pub control_plane: bool,
-    /// What it says of itself.
+    /// The host names and addresses that the node reports for itself.
     pub known_by: &'a KnownBy,
 }
 
-/// Its nodes, and what is nobody's but its own.
+/// The cluster's nodes, and the names and addresses reserved for the cluster itself.
 #[derive(Debug)]
 pub struct KnownCluster<'a> {
     nodes: Vec<KnownNode<'a>>,
@@ -28,7 +29,7 @@ pub struct KnownCluster<'a> {
 }
 
 impl<'a> KnownCluster<'a> {
-    /// As a control plane sees it: itself, and all others.
+    /// Builds a control plane's view of the cluster from its own node and all other nodes.
     pub fn new(desired: &'a Desired, own: Option<&'a NodeSeen>, peers: &'a [PeerSeen]) -> Self {
         let own = own.map(|own| KnownNode {
             name: &desired.hostname,
@@ -50,8 +51,8 @@ impl<'a> KnownCluster<'a> {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// Another node that is known by the same. Nobody takes a node's own name from it, and no worker
-    /// anything from a control plane, by saying that it is his.
+    /// Returns the name of another node that claims the same name or address. A worker's claim does
+    /// not count against a control plane, or against a node's own name.
     pub(super) fn rival(
         &self,
         node: &KnownNode<'_>,
@@ -64,14 +65,16 @@ impl<'a> KnownCluster<'a> {
         Some(shown(other.name))
     }
 
-    /// Whether clients of the API server, or of a service, believe who serves by this name.
+    /// Whether the DNS name is reserved, because clients of the API server or of a Service would
+    /// trust a certificate for it.
     pub(super) fn keeps_name(&self, node: &KnownNode<'_>, name: &str) -> bool {
         let below = |domain: &str| {
             let rest = name.strip_suffix(domain);
             rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         };
-        // A control plane's own name is one that its API server has too. No more than that: who has its kubelet's
-        // certificate need not have the authority's key beside it, for a bootstrap token is enough.
+        // A control plane may use its own name, although its API server's certificate has that name
+        // too. It may use no other reserved name: a bootstrap token is enough to obtain its
+        // kubelet's identity, so the requester may not hold the CA key.
         let own = node.control_plane && name.eq_ignore_ascii_case(node.name);
         !own && (below("localhost")
             || below("svc")
@@ -82,7 +85,8 @@ impl<'a> KnownCluster<'a> {
             }))
     }
 
-    /// The same of an address.
+    /// Whether the IP address is reserved: a special-purpose address, one in the pod or service
+    /// subnets, or one of the API server's.
     pub(super) fn keeps_address(&self, node: &KnownNode<'_>, ip: IpAddr) -> bool {
         let nets = self.desired.service_subnets().iter();
         let mut nets = nets.chain(self.desired.pod_subnets());
@@ -93,7 +97,8 @@ impl<'a> KnownCluster<'a> {
         nobodys
             || nets.any(|net: &IpNet| net.contains(&ip))
             || if node.control_plane {
-                // Its own address may be the endpoint's. What a node says of itself does not make it so.
+                // The cluster endpoint may be this control plane's own address, but the node's own
+                // claim is not proof of that.
                 self.desired.shares(ip) && !self.is_at(node, ip)
             } else {
                 self.served().any(|leaf| leaf.ips.contains(&ip))
@@ -105,7 +110,8 @@ impl<'a> KnownCluster<'a> {
         here || self.desired.named_control_planes().contains(&ip)
     }
 
-    // What this machine's API server is known by: the endpoint, the virtual IP, its first service.
+    // Returns the request for this machine's API server certificate, which lists the endpoint, the
+    // virtual IP and the first service address.
     fn served(&self) -> impl Iterator<Item = &machine_pki::LeafRequest> {
         let leaves = self.desired.leaves.iter();
         leaves

@@ -1,54 +1,60 @@
-//! What etcd has in its database, read from the file without an etcd: bbolt's pages, and in its bucket `key` every change of
-//! a key, by its revision. A search through the bytes would also find what was deleted long ago.
+//! Reads an etcd database file without running etcd. The file consists of bbolt pages, and its
+//! `key` bucket stores every change of a key by revision. A plain search through the bytes would
+//! also find data that was deleted long ago.
 
 use std::io;
 
-/// How a page begins: its number, kind, how many elements, and how many pages more it goes on for.
+/// The length of a bbolt page header, which has the page's ID, type, element count and overflow
+/// page count.
 const HEAD: usize = 16;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
 const META: u16 = 4;
 
-/// What a page of facts has behind its head, and what of it is summed up.
+/// The length of a meta page's contents after the page header.
 const FACTS: usize = 64;
+/// How many leading bytes of a meta page's contents its checksum covers.
 const SUMMED: usize = 56;
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
 
-/// An element that is a bucket itself, and its length without pages inside.
+/// The flag of a leaf element whose value is a bucket.
 const BUCKET: u32 = 1;
+/// The length of a bucket's header, which an inline page may follow.
 const ROOT: usize = 16;
 
-/// Pages have 4 KiB, or as much as one of the memory's on the machine that made the file.
+/// The page sizes to try, as powers of two. The page size is usually 4 KiB, and equals the memory
+/// page size of the machine that created the file.
 const SIZES: std::ops::RangeInclusive<u32> = 9..=16;
 
-/// A tree of more levels is none.
+/// The maximum depth of a B+ tree. A deeper tree is treated as corrupt.
 const DEPTH: usize = 32;
 
-/// A change of a key.
+/// One write or deletion of a key in etcd's revision history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// The key.
     pub key: &'a [u8],
-    /// Where its value is in the file, and how long; none where the key was deleted.
+    /// The value's offset in the file and its length. `None` if the key was deleted.
     pub value: Option<(u64, usize)>,
-    /// How the value begins.
+    /// The first bytes of the value, up to 64.
     pub beginning: &'a [u8],
 }
 
-/// As much of a value is shown.
+/// How many leading bytes of each value a `KeyChange` includes.
 const BEGINNING: usize = 64;
 
 struct Database<R> {
     read: R,
     size: u64,
-    /// How many pages there are,
+    /// The number of pages in the file.
     pages: u64,
-    /// and how many to be read: a damaged file may lead round and round.
+    /// How many more pages may be read. This limit ends the traversal if a corrupt file contains a
+    /// cycle.
     left: u64,
 }
 
-/// Every change in it, the oldest first. `read`: so many bytes of the file, from there on.
+/// Calls `visit` for every key change in the database, oldest first. `read` returns the given
+/// number of bytes at an offset of the file.
 pub fn changes(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
     mut told: impl FnMut(Change<'_>),
@@ -65,7 +71,8 @@ pub fn changes(
     })
 }
 
-/// Returns the version that all etcd members agreed on, such as `3.6.0`. A new cluster has none yet.
+/// Returns the cluster version that all etcd members agreed on, such as `3.6.0`. A new cluster has
+/// none yet.
 pub fn cluster_version(
     read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
 ) -> Result<Option<String>, String> {
@@ -92,28 +99,29 @@ fn each_in_bucket(
         }
         Some(())
     })?;
-    let (at, header) = found.ok_or_else(|| format!("the database has no bucket `{bucket}`"))?;
+    let (at, header) = found.ok_or_else(|| format!("the etcd database has no bucket `{bucket}`"))?;
     match u64_at(&header, 0) {
         // A small bucket is stored inline, after its header.
         Some(0) => {
             let page = header.get(ROOT..).unwrap_or_default();
-            elements(at + ROOT as u64, page, visit).ok_or_else(|| damaged("a small bucket"))
+            elements(at + ROOT as u64, page, visit).ok_or_else(|| damaged("an inline bucket"))
         }
         Some(root) => database.each(root, 0, visit),
-        None => Err(damaged("a bucket")),
+        None => Err(damaged("a bucket header")),
     }
 }
 
-/// A revision is two numbers and a line between them; that of a deletion has a letter behind it.
+/// The length of the revision key of a deletion. A revision key is two 8-byte numbers with a
+/// separator, and a deletion appends one marker byte.
 const DELETED: usize = 18;
 
 type Element<'a> = dyn FnMut(u64, u32, &[u8], &[u8]) -> Option<()> + 'a;
 
 impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
-    /// And the page of its root.
+    /// Opens the database and returns it with the ID of its root page.
     fn open(mut read: R) -> Result<(Self, u64), String> {
         let mut newest: Option<(Facts, u64)> = None;
-        // Two pages have the facts; the newer one may have been cut short.
+        // There are two meta pages. Use the newer one unless it was only partly written.
         for at in [0].into_iter().chain(SIZES.map(|bits| 1 << bits)) {
             let page = read(at, HEAD + FACTS).unwrap_or_default();
             let Some((facts, size)) = facts(&page) else {
@@ -124,7 +132,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
                 newest = Some((facts, size));
             }
         }
-        let (facts, size) = newest.ok_or("it is no database of etcd")?;
+        let (facts, size) = newest.ok_or("the file is not an etcd database")?;
         let (pages, left) = (facts.pages, facts.pages);
         let database = Self {
             read,
@@ -143,7 +151,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
         let at = page.saturating_mul(self.size);
         let bytes = self
             .page(at)
-            .map_err(|e| format!("cannot read page {page}: {e}"))?;
+            .map_err(|e| format!("cannot read page {page} of the etcd database: {e}"))?;
         match u16_at(&bytes, 8) {
             Some(LEAF) => elements(at, &bytes, told).ok_or_else(wrong),
             Some(BRANCH) => {
@@ -165,7 +173,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
         self.left = self
             .left
             .checked_sub(1 + u64::from(more))
-            .ok_or_else(|| io::Error::other("it leads round and round"))?;
+            .ok_or_else(|| io::Error::other("the database's pages form a cycle"))?;
         if more > 0 {
             let more = size.saturating_mul(more as usize);
             bytes.extend((self.read)(at + self.size, more)?);
@@ -174,7 +182,7 @@ impl<R: FnMut(u64, usize) -> io::Result<Vec<u8>>> Database<R> {
     }
 }
 
-/// Those of a leaf that begins there.
+/// Calls `visit` for each element of the leaf page that starts at `offset` in the file.
 fn elements(at: u64, page: &[u8], told: &mut Element<'_>) -> Option<()> {
     for index in 0..usize::from(u16_at(page, 10)?) {
         let element = HEAD + index * 16;
@@ -195,7 +203,8 @@ struct Facts {
     change: u64,
 }
 
-/// And how long its pages are.
+/// Parses a bbolt meta page and returns it with the database's page size. Returns `None` if the
+/// page is invalid.
 fn facts(page: &[u8]) -> Option<(Facts, u64)> {
     let facts = page.get(HEAD..HEAD + FACTS)?;
     let known = u16_at(page, 8)? == META
@@ -211,15 +220,15 @@ fn facts(page: &[u8]) -> Option<(Facts, u64)> {
     known.then_some((facts, size))
 }
 
-/// FNV-1a.
+/// Computes the 64-bit FNV-1a hash, which bbolt uses as its checksum.
 fn sum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// The key, and the value with its place, of a protobuf message that has them as its first and fifth field. What a recovery
-/// raises the revision by has neither.
+/// Parses a protobuf `KeyValue` message into its key (field 1), the value's offset and the value
+/// (field 5). The entry with which a recovery bumps the revision has neither field.
 fn key_value(message: &[u8]) -> Option<(&[u8], usize, &[u8])> {
     let (mut at, mut key, mut value) = (0, &[][..], (0, &[][..]));
     while at < message.len() {
@@ -253,7 +262,7 @@ fn varint(message: &[u8], at: &mut usize) -> Option<u64> {
 }
 
 fn damaged(what: &str) -> String {
-    format!("{what} of the database is damaged")
+    format!("the etcd database is corrupt: cannot parse {what}")
 }
 
 fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {

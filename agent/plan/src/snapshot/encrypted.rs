@@ -1,30 +1,34 @@
-//! What a copy of etcd's data has that only who has its key can read.
+//! Finds the values in an etcd snapshot that Kubernetes encrypted at rest, which can be read only
+//! with the encryption key.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use super::database::changes;
 
-/// How Kubernetes begins what it has encrypted; provider and key follow.
+/// The prefix of every value that Kubernetes encrypted. The provider and key name follow it.
 const MARK: &[u8] = b"k8s:enc:";
 
-/// What the keys of Secrets have before their namespace.
+/// The part of a Secret's etcd key that precedes its namespace.
 const SECRETS: &str = "/secrets/";
 
-/// As much goes into one message of the machine API, with room for names.
+/// The maximum total size of the returned names and values, so that they fit into one machine API
+/// message.
 const MOST: usize = 640 << 10;
 
-/// A value that Kubernetes has encrypted.
+/// A value in etcd that Kubernetes encrypted at rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encrypted {
-    /// Whose: a Secret's namespace and name.
+    /// The Secret's `namespace/name`, or the whole etcd key for other resources.
     pub name: String,
-    /// All of it.
+    /// The complete encrypted value, including its prefix.
     pub value: Vec<u8>,
 }
 
-/// Those that the copy has at its end: all of them, or where that would be too much, as many of the oldest as of the newest.
-/// A key holds from one change of keys to the next, so both ends tell of it. `read`: so many bytes of the file, from there on.
+/// Returns the encrypted values in a snapshot's final state. If they exceed the size limit, takes
+/// the oldest and the newest values alternately. An encryption key is in use from one key rotation
+/// to the next, so both ends are relevant. `read` returns the given number of bytes at an offset of
+/// the file.
 pub fn encrypted(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
 ) -> Result<Vec<Encrypted>, String> {
@@ -58,7 +62,7 @@ pub fn encrypted(
         left = rest;
         chosen.push(Encrypted {
             name: name.to_owned(),
-            value: read(at, length).map_err(|e| format!("cannot read {name}: {e}"))?,
+            value: read(at, length).map_err(|e| format!("cannot read the encrypted value of {name} from the etcd snapshot: {e}"))?,
         });
     }
     Ok(chosen)

@@ -1,14 +1,16 @@
-//! Reads from an etcd database which versions of etcd and Kubernetes wrote it.
+//! Determines which etcd and Kubernetes versions wrote an etcd database.
 
 use std::io;
 
 use super::database::{changes, cluster_version};
 use crate::minors::minor_of;
 
-/// The key has a configurable prefix, usually `/registry`.
+/// The suffix of the etcd key of the `kubeadm-config` ConfigMap. The key's prefix is configurable,
+/// and is usually `/registry`.
 const KUBEADM_CONFIG: &[u8] = b"/configmaps/kube-system/kubeadm-config";
 
-/// The minor versions that wrote an etcd database, as far as the database records them.
+/// The etcd and Kubernetes minor versions that wrote an etcd database, if the database records
+/// them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DataVersions {
     /// The minor version of etcd's cluster version.
@@ -17,7 +19,8 @@ pub struct DataVersions {
     pub kubernetes: Option<u16>,
 }
 
-/// Scans a database. `read` returns the given number of bytes at an offset of the file.
+/// Scans an etcd database for the etcd and Kubernetes versions that wrote it. `read` returns the
+/// given number of bytes at an offset of the file.
 pub fn data_versions(
     mut read: impl FnMut(u64, usize) -> io::Result<Vec<u8>>,
 ) -> Result<DataVersions, String> {
@@ -31,14 +34,15 @@ pub fn data_versions(
     let config_map = location.map(|(offset, length)| read(offset, length));
     let config_map = config_map
         .transpose()
-        .map_err(|error| format!("cannot read kubeadm-config: {error}"))?;
+        .map_err(|error| format!("cannot read the kubeadm-config ConfigMap from the etcd database: {error}"))?;
     Ok(DataVersions {
         etcd: etcd.as_deref().and_then(minor_of),
         kubernetes: config_map.as_deref().and_then(kubernetes_minor),
     })
 }
 
-/// The ConfigMap is stored as protobuf, in which its YAML text appears unchanged.
+/// Extracts the Kubernetes minor version from the `kubeadm-config` ConfigMap. The ConfigMap is
+/// stored as protobuf, in which its YAML text appears unchanged.
 fn kubernetes_minor(config_map: &[u8]) -> Option<u16> {
     let text = String::from_utf8_lossy(config_map);
     let mut lines = text.lines();

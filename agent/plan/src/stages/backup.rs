@@ -1,4 +1,5 @@
-//! Copies of etcd's data: begun here, taken by a program of their own.
+//! The `backup` stage, which starts an etcd backup when one is due. A separate process takes the
+//! backup.
 
 use super::etcd_address::begun;
 use super::look::Look;
@@ -7,7 +8,8 @@ use crate::backup::{Due, Now, due};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
-/// What fails is a condition, and no reason for this stage to wait: nothing of the machine depends on it.
+/// Starts an etcd backup if one is due. This stage never blocks, because nothing on the machine
+/// depends on it; a failed backup is reported as a condition.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
     let open = observed.orders.etcd.seen().is_some_and(|order| !order.done);

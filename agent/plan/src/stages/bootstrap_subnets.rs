@@ -1,5 +1,5 @@
-//! What a cluster's first machine does for those that come at the same time: it gives their nodes pod
-//! subnets. The controller manager begins to do so only 10 s after it has begun to lead.
+//! Lets the machine that bootstraps a cluster assign pod subnets to the nodes that join at the same
+//! time. The controller manager would start assigning them only 10 s after it becomes the leader.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,26 +11,30 @@ use crate::membership::Member;
 use crate::observed::{NodeSeen, PeerSeen, Probe};
 use crate::verdict::Verdict;
 
-/// For how long after its own node was registered the controller manager waits for the nodes of machines
-/// that are known to come. Without them it goes on, and they get their subnets from it.
+/// How long after this machine's node registers the controller manager's start is delayed for
+/// machines that are known to be joining. Later nodes get their subnets from the controller
+/// manager.
 const JOINING: Duration = Duration::from_secs(15);
 
-/// For how long it waits whether any come: others look four times a second. The API server is not ready
-/// sooner by much.
+/// How long the controller manager's start is delayed to see whether any machine is joining. Other
+/// machines poll four times a second, and the API server is not ready much sooner anyway.
 const FIRST_PEER_WAIT: Duration = Duration::from_secs(2);
 
-/// For how long it waits for the nodes of control planes that the config names. They may come much later.
+/// How long the controller manager's start is delayed for the nodes of control planes that the
+/// config lists. Those machines may join much later.
 const NAMED_PEER_WAIT: Duration = Duration::from_secs(5);
 
-/// For how long after the order to bootstrap it waits for this machine's own node. kubelet tries to register
-/// it every 7 s, and an API server can be ready before.
+/// How long after the bootstrap request the controller manager's start is delayed for this
+/// machine's own node. The kubelet tries to register every 7 s, and the API server may be ready
+/// before that.
 const OWN_NODE_WAIT: Duration = Duration::from_secs(60);
 
-/// Subnets for nodes that have none, this machine's first; none where that is the controller manager's
-/// business. Only the machine that founds the cluster gives them, and only until it starts its
-/// controller manager, which keeps what nodes have when it begins. That no other leads meanwhile is seen to
-/// where they are given; where nobody leads by a lease, only the first node is given one, as long as no
-/// other machine can have a controller manager.
+/// Returns the pod subnets to assign to nodes that have none, starting with this machine's node.
+///
+/// Only the machine that bootstraps the cluster assigns subnets, and only until it starts its
+/// controller manager, which respects existing assignments. The action holds the controller
+/// manager's Lease so that no other instance leads meanwhile. Without that Lease, only the first
+/// node gets a subnet, and only while no other machine can run a controller manager.
 pub(super) fn gives(look: &Look<'_>, node: &NodeSeen) -> Vec<(String, Vec<IpNet>)> {
     let Some(peers) = peers(look, node) else {
         return Vec::new();
@@ -57,7 +61,7 @@ pub(super) fn gives(look: &Look<'_>, node: &NodeSeen) -> Vec<(String, Vec<IpNet>
     given
 }
 
-/// Why the controller manager is not started yet; none where it may be.
+/// Returns the verdict that delays the controller manager's start, or `None` if it may start.
 pub(super) fn controllers_wait(look: &Look<'_>) -> Option<Verdict> {
     let observed = look.observed;
     look.desired.next_pod_cidrs(&[])?;
@@ -67,7 +71,7 @@ pub(super) fn controllers_wait(look: &Look<'_>) -> Option<Verdict> {
         && look.within(OWN_NODE_WAIT, observed.orders.bootstrap_since)
     {
         return Some(Verdict::wait(
-            "this machine's node gets its pod subnets first",
+            "the controller manager starts after this machine's node has its pod subnets",
         ));
     }
     let node = observed.kube.node.seen()?;
@@ -89,16 +93,16 @@ pub(super) fn controllers_wait(look: &Look<'_>) -> Option<Verdict> {
     let who = coming.or(named).or(without.map(|peer| peer.name.clone()));
     let soon = age < FIRST_PEER_WAIT;
     let whom = match who {
-        Some(who) => format!("for that of {who}"),
-        None if soon => "a moment for any".to_owned(),
+        Some(who) => format!("waiting for the node of {who}"),
+        None if soon => "waiting briefly for other nodes to join".to_owned(),
         None => return None,
     };
     Some(Verdict::wait(format!(
-        "nodes that come now get their pod subnets first: waits {whom}"
+        "assigning pod subnets to joining nodes before the controller manager starts: {whom}"
     )))
 }
 
-/// The other nodes, where this machine is to see to their subnets.
+/// Returns the other nodes if this machine is responsible for assigning their pod subnets.
 fn peers<'a>(look: &Look<'a>, node: &NodeSeen) -> Option<&'a [PeerSeen]> {
     let (observed, desired) = (look.observed, look.desired);
     let founds = observed.orders.bootstrap_ordered
@@ -111,8 +115,8 @@ fn peers<'a>(look: &Look<'a>, node: &NodeSeen) -> Option<&'a [PeerSeen]> {
     desired.cni(&[]).map(|_| &**peers)
 }
 
-/// Whether nobody else can have given a node its subnets: without a vote in etcd nobody has a controller
-/// manager.
+/// Whether no other machine can have assigned a pod subnet. A machine runs a controller manager
+/// only after it is a voting etcd member.
 fn first(look: &Look<'_>, peers: &[PeerSeen]) -> bool {
     let voters = |members: &Vec<Member>| members.iter().filter(|m| !m.learner).count();
     let members = look.observed.etcd.members.seen();

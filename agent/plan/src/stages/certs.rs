@@ -1,4 +1,5 @@
-//! Authorities' files, then the leaves that they sign.
+//! The `certs` stage, which writes the CA files and then issues the leaf certificates that are
+//! missing or outdated.
 
 use super::look::{Look, writes};
 use crate::action::Action;
@@ -17,8 +18,9 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     Verdict::act(actions)
 }
 
-/// The API server is still asked where it was before: nodes keep to the endpoint that they know until their next
-/// boot, and so does it to its former names.
+/// Adds the names and addresses of the current API server certificate to its replacement. Nodes
+/// keep using the endpoint that they know until they reboot, so the API server keeps its former
+/// names until its own next boot.
 fn with_former_names(look: &Look<'_>, leaf: &Leaf) -> Leaf {
     let mut leaf = leaf.clone();
     let seen = look
@@ -36,19 +38,19 @@ fn with_former_names(look: &Look<'_>, leaf: &Leaf) -> Leaf {
 
 fn unfit(look: &Look<'_>, leaf: &Leaf) -> Option<String> {
     match look.observed.host.leaves.get(leaf.name) {
-        Some(Probe::Seen(seen)) if !seen.key_matches => Some("its key is another one's".to_owned()),
+        Some(Probe::Seen(seen)) if !seen.key_matches => Some("the private key does not match the certificate".to_owned()),
         Some(Probe::Seen(seen)) if !seen.authority_matches => {
-            Some("another authority signed it".to_owned())
+            Some("the certificate was signed by a different CA".to_owned())
         }
         Some(Probe::Seen(seen)) if seen.server.as_deref() != leaf.server() => {
-            Some("it points at another server".to_owned())
+            Some("the kubeconfig points to a different API server".to_owned())
         }
         Some(Probe::Seen(seen)) => leaf
             .wanted(&seen.facts, seen.authority_ends, look.now)
             .err()
             .map(|w| w.to_string()),
-        Some(Probe::Unreadable(why)) => Some(format!("it cannot be read: {why}")),
-        Some(Probe::Absent) | None => Some("it is not there".to_owned()),
+        Some(Probe::Unreadable(why)) => Some(format!("cannot read the certificate: {why}")),
+        Some(Probe::Absent) | None => Some("the certificate does not exist".to_owned()),
     }
 }
 

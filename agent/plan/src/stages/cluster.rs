@@ -1,4 +1,5 @@
-//! The local API server, and the objects that every cluster has.
+//! The `api` stage, which waits for the local API server, and the `cluster` stage, which applies
+//! the built-in Kubernetes objects.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::observed::Probe;
 use crate::render::DNS_NOT_READY;
 use crate::verdict::Verdict;
 
-/// For how many seconds from its registration a node waits for its CoreDNS: workloads without names are better than none.
+/// How long after its registration a node waits for CoreDNS before it accepts workloads anyway.
+/// Workloads without DNS are better than no workloads.
 const DNS_WAIT: Duration = Duration::from_secs(600);
 
 pub(super) fn api(look: &Look<'_>) -> Verdict {
@@ -22,7 +24,7 @@ pub(super) fn api(look: &Look<'_>) -> Verdict {
     }
     match &look.observed.kube.api_server {
         Probe::Seen(()) => Verdict::Settled,
-        Probe::Absent => Verdict::wait("the local API server does not listen yet"),
+        Probe::Absent => Verdict::wait("the local API server is not listening yet"),
         Probe::Unreadable(why) => {
             Verdict::wait(format!("the local API server is not ready: {why}"))
         }
@@ -36,11 +38,11 @@ pub(super) fn objects(look: &Look<'_>) -> Verdict {
         Role::Etcd => return begun(look),
     }
     let mut actions = Vec::new();
-    // The API server answers, so the cluster that was ordered exists.
+    // The API server responds, so the bootstrap has succeeded.
     if look.observed.orders.bootstrap_ordered {
         actions.push(Action::FinishBootstrap);
     }
-    // Before the objects: one that is refused holds nobody's workloads up.
+    // Remove the taint first, so that a rejected object does not keep workloads off the node.
     let waits = admission(look, &mut actions);
     let digest = objects_digest(&look.desired.objects.wanted);
     if look.observed.kube.applied.as_ref() != Some(&digest) {
@@ -58,7 +60,8 @@ pub(super) fn objects(look: &Look<'_>) -> Verdict {
     }
 }
 
-/// A new node takes workloads once its pods can resolve names. Why it does not yet.
+/// Removes a new node's DNS taint once its pods can resolve names. Returns the reason if the taint
+/// must stay.
 fn admission(look: &Look<'_>, actions: &mut Vec<Action>) -> Option<String> {
     let node = look.observed.kube.node.seen()?;
     let mut taints = node.taints.iter();
@@ -66,10 +69,10 @@ fn admission(look: &Look<'_>, actions: &mut Vec<Action>) -> Option<String> {
     if look.within(DNS_WAIT, node.registered) {
         match &node.dns {
             Probe::Absent => {
-                return Some("workloads wait until CoreDNS answers on this node".into());
+                return Some("waiting for CoreDNS to respond on this node before workloads are scheduled".into());
             }
             Probe::Unreadable(why) => {
-                return Some(format!("workloads wait for CoreDNS on this node: {why}"));
+                return Some(format!("waiting for CoreDNS on this node before workloads are scheduled: {why}"));
             }
             Probe::Seen(()) => {}
         }
@@ -81,8 +84,8 @@ fn admission(look: &Look<'_>, actions: &mut Vec<Action>) -> Option<String> {
     None
 }
 
-/// Of a machine without an API server: the cluster that was ordered is etcd's, and exists once its first
-/// member serves.
+/// Completes the bootstrap on a machine of role `etcd`. It has no API server, so the bootstrap is
+/// done once the first etcd member serves requests.
 fn begun(look: &Look<'_>) -> Verdict {
     if !look.observed.orders.bootstrap_ordered {
         return Verdict::Settled;
@@ -92,7 +95,7 @@ fn begun(look: &Look<'_>) -> Verdict {
     if own.is_some_and(Member::answers) {
         Verdict::act(vec![Action::FinishBootstrap])
     } else {
-        Verdict::wait("etcd does not serve yet")
+        Verdict::wait("etcd is not serving requests yet")
     }
 }
 

@@ -1,5 +1,6 @@
-//! Where this machine's clients find the API: the load balancer on every node, and the address that
-//! control planes hold by turns. Both are units of their own, which live on while the agent is away.
+//! The `endpoint` stage, which manages how clients reach the Kubernetes API: the load balancer on
+//! every node, and the virtual IP that fails over between control planes. Both are separate systemd
+//! units that keep running while the agent is down.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,8 +17,8 @@ use crate::verdict::Verdict;
 
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let desired = look.desired;
-    // A control plane has to know with whom it shares etcd, or, without a member of its own, that there is a
-    // cluster. A worker that has no load balancer, and lets everybody in, needs to know nobody.
+    // A control plane must know the machines that it shares etcd with or, if it has no etcd member,
+    // that a cluster exists. A worker needs the list only for its load balancer or its firewall.
     let shares = desired.role.is_control_plane() || desired.load_balancer.is_some();
     if shares || desired.keeps_strangers_out() {
         let known = control_planes(look).filter(|known| *known != desired.control_planes);
@@ -25,7 +26,8 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
             return Verdict::act(vec![Action::KeepControlPlanes { addresses }]);
         }
     }
-    // One that an earlier document wanted stays for this boot: kubelet still asks there.
+    // A load balancer from an earlier config keeps running until the next boot, because the kubelet
+    // still uses it.
     if let Some(unit) = &desired.load_balancer {
         match units::reloaded(look, unit) {
             Verdict::Settled => {}
@@ -38,11 +40,14 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     }
 }
 
-/// All that the cluster knows, sorted; `None` where nothing new can be said. A list is taken as a whole:
-/// a machine is a control plane until its node is deleted, however long it is silent. One that joins
-/// is a member of etcd before it is a node: the holder of the virtual IP has to speak to it before its
-/// API server is ready, or both would hold the address for a moment. And who joins knows the members
-/// before there is an API server to ask: its kubelet reaches the cluster through theirs.
+/// Returns the sorted addresses of all known control planes, or `None` if there is no new
+/// information.
+///
+/// A machine counts as a control plane until its Node is deleted, however long it is unreachable.
+/// etcd members count too, for two reasons. The holder of the virtual IP must talk to a joining
+/// machine before that machine's API server is ready, or both would briefly hold the address. A
+/// joining machine also learns the members before it has an API server, and its kubelet reaches the
+/// cluster through theirs.
 fn control_planes(look: &Look<'_>) -> Option<Vec<IpAddr>> {
     let members = look.observed.etcd.members.seen();
     let (peers, known) = match &look.observed.kube.peers {
@@ -66,16 +71,18 @@ fn control_planes(look: &Look<'_>) -> Option<Vec<IpAddr>> {
     (!all.is_empty()).then(|| all.into_iter().collect())
 }
 
-/// A document before this one may have had a virtual IP.
+/// Stops keepalived and removes its files if an earlier config had a virtual IP.
 fn stopped(look: &Look<'_>) -> Verdict {
-    // A machine whose address is away for a moment has not changed its mind.
+    // The virtual IP may be absent from the desired state only because the machine briefly has no
+    // address.
     if look.observed.host.node_ip.seen().is_none() {
-        return Verdict::wait("this machine has no address yet");
+        return Verdict::wait("this machine has no IP address yet");
     }
     let mut actions = removals(look, "/etc/keepalived/");
     if !actions.is_empty() {
         let unit = VIRTUAL_IP.to_owned();
-        // Its files go last: they are what tells of it.
+        // Remove the files last, because their presence shows that the unit still has to be
+        // stopped.
         actions.insert(0, Action::StopUnit { unit });
     }
     Verdict::act(actions)

@@ -1,8 +1,9 @@
-//! This machine's member of etcd: begun once by order, joined as a learner, promoted when it has
-//! caught up. Every step is decided from what is seen, so that any of them can be cut short.
+//! The `etcd` and `members` stages. This machine's etcd member either bootstraps the cluster once
+//! on request, or joins as a learner and is promoted when it has caught up. Every step is derived
+//! from observations, so any step may be interrupted.
 //!
-//! What must never happen: two clusters, a quorum lost by our own act, a member that starts on an
-//! empty directory with an identity it had before.
+//! Three things must never happen: a second cluster, a quorum lost through the agent's own action,
+//! or a member that starts on an empty directory with an identity that it used before.
 
 use machine_config::Role;
 
@@ -36,21 +37,22 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         }
         Probe::Absent => {}
         Probe::Unreadable(why) => {
-            return Verdict::wait(format!("cannot read what was ordered about etcd: {why}"));
+            return Verdict::wait(format!("cannot read the pending etcd operation: {why}"));
         }
     }
     let joined = match &observed.etcd.membership {
         Probe::Seen(joined) => Some(joined),
         Probe::Absent => None,
         Probe::Unreadable(why) => {
-            return Verdict::wait(format!("cannot read how this machine joined etcd: {why}"));
+            return Verdict::wait(format!("cannot read this machine's stored etcd membership: {why}"));
         }
     };
     match (&observed.etcd.data, joined) {
         (Probe::Unreadable(why), _) => {
-            Verdict::wait(format!("cannot tell whether etcd has data: {why}"))
+            Verdict::wait(format!("cannot check whether this machine has etcd data: {why}"))
         }
-        // The list may be the others' word then, and says nothing of this member's vote.
+        // During a reset the member list may come from other members, and says nothing about
+        // whether this member votes.
         (Probe::Seen(()), None)
             if observed.orders.leaves() && observed.etcd.members.seen().is_some() =>
         {
@@ -62,27 +64,28 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         (Probe::Absent, _) if observed.orders.leaves() => Verdict::wait(RESET),
         (Probe::Absent, Some(joined)) => starting(look, joined, manifest),
         (Probe::Absent, None) if observed.orders.bootstrap_ordered => bootstrap(look, manifest),
-        // An order to bootstrap may have been called off when etcd was about to begin.
+        // A bootstrap may have been cancelled just as etcd was about to start.
         (Probe::Absent, None) if runs(look, manifest) => Verdict::act(stop(look)),
         (Probe::Absent, None) => joining(look),
     }
 }
 
-/// No data, and no place in a cluster that this machine remembers.
+/// Plans for a machine that has neither etcd data nor a stored membership.
 fn joining(look: &Look<'_>) -> Verdict {
     let (observed, desired) = (look.observed, look.desired);
     let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
         _ if desired.role == Role::Etcd => return alone(look),
         Probe::Unreadable(why) => {
-            return Verdict::wait(format!("no member of etcd's cluster answers: {why}"));
+            return Verdict::wait(format!("no etcd member is responding: {why}"));
         }
-        // Never again by itself: what is lost may live on elsewhere.
+        // Never bootstrap again automatically, because the original cluster may still exist on
+        // other machines.
         Probe::Absent if observed.orders.bootstrap_done => {
             return Verdict::blocked(
-                "this machine was a member and its etcd data is gone; it will not start a second \
-                 cluster, and no other member is known at the cluster's endpoint",
-                "bring another control plane up: this machine then joins again; or restore a snapshot",
+                "this machine was an etcd member but has lost its etcd data, and no other member \
+                 was found at the cluster endpoint; it will not bootstrap a second cluster",
+                "start another control plane so that this machine can rejoin etcd, or restore an etcd snapshot",
             );
         }
         Probe::Absent => {
@@ -92,50 +95,52 @@ fn joining(look: &Look<'_>) -> Verdict {
     let here = |member: &&Member| member.peer_urls.contains(&desired.etcd.peer_url);
     if let Some(own) = members.iter().find(here) {
         return match own.name.as_str() {
-            // Added, and nothing is remembered of it: cut short, or a disk was lost after etcd had begun
-            // and before the others heard its name. Nobody can tell, so it is never begun again.
-            "" => stale(members, own, "this machine does not remember it"),
-            name if *name == desired.hostname => stale(members, own, "its data is gone"),
-            // An address that was another machine's: nobody is taken out by a guess.
+            // The member was added, but this machine has no record of it. Either the join was
+            // interrupted, or the disk was lost after etcd started and before the others learned
+            // its name. The two cases look the same, so the member is never started again.
+            "" => stale(members, own, "this machine has no record of adding the etcd member"),
+            name if *name == desired.hostname => stale(members, own, "the etcd member's data is missing"),
+            // The address belonged to another machine. Never remove a member on a guess.
             name => Verdict::blocked(
                 format!(
-                    "this machine's address {} is that of member {name}",
+                    "this machine's etcd peer address {} is already used by etcd member {name}",
                     desired.etcd.peer_url
                 ),
-                format!("if {name} is gone: machinectl etcd remove {}", own.id),
+                format!("if machine {name} is permanently gone: machinectl etcd remove {}", own.id),
             ),
         };
     }
-    // Its address is another: it may be this machine's past, or another machine's present.
+    // A member has this host name but another address. It may be this machine's old member, or a
+    // different machine.
     if let Some(namesake) = members.iter().find(|m| m.name == desired.hostname) {
         let (reason, next) = if namesake.answers() {
             (
-                "is a member and answers",
-                "give this machine another hostname".to_owned(),
+                "is already an etcd member and is responding",
+                "give this machine a different hostname".to_owned(),
             )
         } else {
             (
-                "is a member and does not answer",
+                "is already an etcd member but is not responding",
                 format!(
-                    "if that was this machine: machinectl etcd remove {}",
+                    "if that etcd member was this machine: machinectl etcd remove {}",
                     namesake.id
                 ),
             )
         };
         let at = namesake.peer_urls.join(", ");
-        let reason = format!("a machine of the name {} at {at} {reason}", namesake.name);
+        let reason = format!("a machine with the same name, {} at {at}, {reason}", namesake.name);
         return Verdict::blocked(reason, next);
     }
     if let Some(learner) = members.iter().find(|m| m.learner) {
         return Verdict::wait(format!(
-            "waits until {} has its vote: members join one after the other",
+            "waiting for etcd learner {} to be promoted, because members join one at a time",
             learner.shown()
         ));
     }
     match addition_refused(members) {
         Some(why) => Verdict::blocked(
-            format!("joins when more members answer: {why}"),
-            "bring them up, or take those that are gone out: machinectl etcd remove NAME",
+            format!("cannot join etcd until more members respond: {why}"),
+            "start the unreachable etcd members, or remove those that are permanently gone: machinectl etcd remove NAME",
         ),
         None => join(look),
     }
@@ -148,18 +153,19 @@ fn join(look: &Look<'_>) -> Verdict {
     }])
 }
 
-/// A member that was this machine before it lost its data: it can never start again.
+/// Removes the etcd member that this machine had before it lost its data. That member can never
+/// start again.
 fn stale(members: &[Member], own: &Member, why: &str) -> Verdict {
     if own.answers() {
         return Verdict::blocked(
-            "etcd answers here though its data directory is empty",
+            "etcd is responding on this machine although its data directory is empty",
             "reboot this machine",
         );
     }
     match removal_refused(members, own.id) {
         Some(why) => Verdict::blocked(
-            format!("this machine's former member cannot be removed: {why}"),
-            "bring another member up, or restore a snapshot",
+            format!("cannot remove this machine's former etcd member: {why}"),
+            "start another etcd member, or restore an etcd snapshot",
         ),
         None => Verdict::act(vec![Action::RemoveMember {
             id: own.id,
@@ -169,22 +175,25 @@ fn stale(members: &[Member], own: &Member, why: &str) -> Verdict {
     }
 }
 
-/// Added and remembered; etcd has not begun yet.
+/// Plans for a member that was added to the cluster and stored in the ledger, but whose etcd has
+/// not started yet.
 fn starting(look: &Look<'_>, joined: &Membership, manifest: &RenderedFile) -> Verdict {
     let observed = look.observed;
     match &observed.etcd.members {
         Probe::Seen(members) => match find(members, joined.id) {
-            // Taken out meanwhile. What is remembered is replaced by what comes next.
+            // The member has been removed. Joining again replaces the stored membership.
             None => joining(look),
-            // It had begun: the data that went with its identity is gone.
-            Some(own) if !own.name.is_empty() => stale(members, own, "its data is gone"),
-            // Cut short, or its disk was lost after etcd had begun and before the others heard its name.
+            // The member had already started, and the data for its identity is lost.
+            Some(own) if !own.name.is_empty() => stale(members, own, "the etcd member's data is missing"),
+            // Either the join was interrupted, or the disk was lost after etcd started and before
+            // the others learned its name.
             Some(own) if joined.boot.as_ref() != Some(&observed.host.boot) => {
-                stale(members, own, "it was added in another boot")
+                stale(members, own, "the etcd member was added in an earlier boot and has no data")
             }
-            // Added where it is no more; etcd would not begin as that one.
+            // The member was added with an address that this machine no longer has, so etcd would
+            // refuse to start.
             Some(own) if !own.peer_urls.contains(&look.desired.etcd.peer_url) => {
-                stale(members, own, "this machine has another address by now")
+                stale(members, own, "this machine's address has changed since the etcd member was added")
             }
             Some(own) if !joined.fits(members) => {
                 let name = &look.desired.hostname;
@@ -193,18 +202,19 @@ fn starting(look: &Look<'_>, joined: &Membership, manifest: &RenderedFile) -> Ve
                 Verdict::act(vec![Action::KeepMembership { membership }])
             }
             Some(_) => match start(look, manifest) {
-                Verdict::Settled => Verdict::wait("etcd starts as a learner"),
+                Verdict::Settled => Verdict::wait("etcd is starting as a learner"),
                 other => other,
             },
         },
-        Probe::Absent => Verdict::wait("no member of etcd's cluster is known any more"),
+        Probe::Absent => Verdict::wait("cannot find any etcd member any more"),
         Probe::Unreadable(why) => {
-            Verdict::wait(format!("no member of etcd's cluster answers: {why}"))
+            Verdict::wait(format!("no etcd member is responding: {why}"))
         }
     }
 }
 
-/// A member that has begun: a learner until it was seen with a vote.
+/// Plans for a member that has data. The member counts as a learner until it is observed as a
+/// voter.
 fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile) -> Verdict {
     let (observed, desired) = (look.observed, look.desired);
     let members = observed.etcd.members.seen();
@@ -218,7 +228,7 @@ fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile)
     }
     let keep = |membership| Verdict::act(vec![Action::KeepMembership { membership }]);
     let voter = match (joined, members, own) {
-        // The first: it has its vote from the beginning. What is remembered is who it is.
+        // The bootstrap member is a voter from the start. Store its identity.
         (None, Some(members), Some(own)) => {
             Some(Membership::of(members, own.id, &desired.hostname, true))
         }
@@ -247,9 +257,9 @@ fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile)
         return Verdict::act(actions.clone());
     }
     if restarts {
-        // A machine whose address is away for a moment has not changed its mind.
+        // A brief loss of the machine's address is not a reason to reconfigure etcd.
         if lacks_address(&desired.etcd.peer_url) {
-            return Verdict::wait("this machine has no address yet: etcd goes on with its last");
+            return Verdict::wait("this machine has no IP address yet, so etcd keeps its previous address");
         }
         if members.is_none() && maintenance_lock::quorum_just_lost(look) {
             return Verdict::wait(format!(
@@ -257,9 +267,10 @@ fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile)
                 crate::maintenance_lock::FALTER
             ));
         }
-        // What is changed restarts it: not while the others could not do without. That may be long, and
-        // who it is has to be remembered all the same. One that they do not find any more is only
-        // found again by a restart, and who waited for them would wait for ever.
+        // New settings restart etcd, which must wait until the other members keep quorum without
+        // it. That may take long, so the membership is stored in the meantime. A member that the
+        // others cannot reach restarts at once: only a restart makes it reachable, so waiting would
+        // never end.
         let refused = members
             .zip(own)
             .and_then(|(all, own)| restart_refused(all, own.id));
@@ -295,24 +306,24 @@ fn member(look: &Look<'_>, joined: Option<&Membership>, manifest: &RenderedFile)
         (Some(joined), ..) if joined.voter => Verdict::Settled,
         (None, ..) => Verdict::Settled,
         (Some(_), Some(members), Some(own)) => promotion(members, own)
-            .unwrap_or_else(|| Verdict::wait("etcd catches up with the other members")),
+            .unwrap_or_else(|| Verdict::wait("this machine's etcd learner is catching up with the other members")),
         (Some(_), None, _) | (Some(_), Some(_), None) => match &observed.etcd.members {
             Probe::Unreadable(why) => {
-                Verdict::wait(format!("no member of etcd's cluster answers: {why}"))
+                Verdict::wait(format!("no etcd member is responding: {why}"))
             }
-            _ => Verdict::wait("no other member of etcd's cluster is known"),
+            _ => Verdict::wait("cannot find any other etcd member"),
         },
     }
 }
 
-/// What restarts a member that runs, or is followed by that: in this machine's turn. One that the others
-/// do not find any more, or that does not answer, takes nothing from them: whoever has the turn may be
-/// waiting for it. That they can do without it was seen before.
+/// Runs actions that restart a running etcd member under the maintenance lock. A member that is
+/// unreachable or not responding restarts without the lock: its restart costs the others nothing,
+/// and the lock's holder may be waiting for it. The caller has already checked quorum.
 fn under_lock(look: &Look<'_>, own: Option<&Member>, actions: Vec<Action>) -> Verdict {
     match maintenance_lock::before(look, Purpose::RestartEtcd, None, NOT_RESTARTED) {
         Ok(first) => Verdict::act([first, actions].concat()),
         Err(_) if own.is_some_and(|own| listed_elsewhere(look, own)) => Verdict::act(actions),
-        // Another has it, which is what a person could do something about.
+        // A verdict with a next step means that another machine holds the lock.
         Err(Verdict::Blocked {
             next_step: Some(_), ..
         }) if own.is_some_and(|own| !own.answers()) => Verdict::act(actions),
@@ -320,9 +331,9 @@ fn under_lock(look: &Look<'_>, own: Option<&Member>, actions: Vec<Action>) -> Ve
     }
 }
 
-/// The member that this machine's is though it remembers another: that was taken out before it began, and one
-/// was added in its place by a request whose outcome was lost. Under this machine's name and at its address
-/// nobody else has begun.
+/// Finds this machine's member if the stored member ID is out of date. That happens when the stored
+/// member was removed before it started, and the response to adding its replacement was lost. No
+/// other machine can have started with this machine's name and address.
 fn added_again<'a>(
     look: &Look<'_>,
     joined: &Membership,
@@ -335,9 +346,9 @@ fn added_again<'a>(
     members.iter().find(ours).filter(|_| lost)
 }
 
-/// Why this machine's data is of no cluster any more; none where it is. Either the members' list, by
-/// a quorum's word, has it no more, or somebody else is at the address of one that it has: a cluster
-/// that was recovered elsewhere.
+/// Returns a blocking verdict if this machine's etcd data no longer belongs to any cluster. Either
+/// a quorum has removed its member, or a member's address now responds for another cluster, because
+/// etcd was recovered elsewhere.
 fn left_behind(
     look: &Look<'_>,
     joined: Option<&Membership>,
@@ -345,44 +356,44 @@ fn left_behind(
     own: Option<&Member>,
 ) -> Option<Verdict> {
     let next = format!(
-        "machinectl etcd leave --discard -n {}: its data is set aside and it joins anew",
+        "machinectl etcd leave --discard -n {} sets this machine's etcd data aside, and the machine then rejoins",
         look.desired.hostname
     );
     let (members, joined) = (members?, joined?);
     let Some(own) = own else {
         let why = format!(
-            "the cluster does not have this machine's member {} any more",
+            "this machine's etcd member {} has been removed from the cluster",
             joined.id
         );
         return Some(Verdict::blocked(why, next));
     };
-    // Who is where this machine was before says nothing.
+    // Ignore whatever responds at this machine's former address.
     let here = |m: &Member| m.peer_urls.contains(&look.desired.etcd.peer_url);
     let mut others = members.iter().filter(|m| m.id != own.id || here(m));
     let other = others.find(|m| m.is_superseded())?;
     let why = format!(
-        "at the address of member {} is one of another cluster: this machine's data is of before a \
-         recovery",
+        "the address of etcd member {} now responds for a different cluster: this machine's etcd data is from before a recovery",
         other.shown()
     );
     Some(Verdict::blocked(why, next))
 }
 
-/// What any voter sees to: alarms that nobody else will take back, learners of other machines, whose own
-/// agents may be away, and who leads.
+/// Plans the cluster-wide etcd tasks that any voter performs: clearing the alarms of removed
+/// members, promoting other machines' learners, whose agents may be down, and moving leadership.
 pub(super) fn others(look: &Look<'_>) -> Verdict {
     let (desired, observed) = (look.desired, look.observed);
     let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
-        // A control plane's API server says so too, once it is there; elsewhere nothing else would.
+        // On a control plane, the API server's stage reports this. On a machine of role `etcd`, no
+        // other stage would.
         Probe::Unreadable(why) if desired.role == Role::Etcd => {
-            return Verdict::wait(format!("no member of etcd answers yet: {why}"));
+            return Verdict::wait(format!("no etcd member is responding yet: {why}"));
         }
-        // Of this machine's own member the stage before has judged.
+        // The `etcd` stage has already reported on this machine's own member.
         _ => return Verdict::Settled,
     };
     if let Some((id, alarm)) = observed.etcd.alarms_left.first().cloned() {
-        let why = "it is no member any more";
+        let why = "the member that raised the alarm has left etcd";
         return Verdict::act(vec![Action::DisarmAlarm { id, alarm, why }]);
     }
     let here = |m: &Member| m.peer_urls.contains(&desired.etcd.peer_url);
@@ -391,7 +402,7 @@ pub(super) fn others(look: &Look<'_>) -> Verdict {
         None => leadership::plan(look, members),
         Some(learner) => promotion(members, learner).unwrap_or_else(|| {
             Verdict::wait(format!(
-                "{} is a learner of etcd: it catches up",
+                "etcd member {} is a learner and is still catching up",
                 learner.shown()
             ))
         }),

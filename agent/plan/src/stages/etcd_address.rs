@@ -1,4 +1,4 @@
-//! Where this machine's member of etcd is, by the cluster's list and by its own address, which may change.
+//! Finds this machine's member in etcd's member list, and handles changes of the machine's address.
 
 use super::etcd_members::promotion;
 use super::look::Look;
@@ -6,13 +6,14 @@ use crate::action::Action;
 use crate::membership::{Member, address_of};
 use crate::verdict::Verdict;
 
-/// This machine's member in the list.
+/// Returns this machine's entry in etcd's member list.
 pub(super) fn own<'a>(look: &Look<'_>, members: &'a [Member]) -> Option<&'a Member> {
     look.observed.etcd.own(&look.desired.etcd.peer_url, members)
 }
 
-/// The same, of a machine whose member has begun. Where the first one's address changes before it knows
-/// its number, it is found by its name: only its own member was asked.
+/// Returns this machine's entry in etcd's member list, for a member that has already started. If
+/// the bootstrap member's address changes before its ID is stored, it is found by name. That is
+/// safe because only the local member was queried.
 pub(super) fn begun<'a>(look: &Look<'_>, members: &'a [Member]) -> Option<&'a Member> {
     let first = look.observed.etcd.membership.seen().is_none();
     let name = &look.desired.hostname;
@@ -20,27 +21,31 @@ pub(super) fn begun<'a>(look: &Look<'_>, members: &'a [Member]) -> Option<&'a Me
     own(look, members).or_else(named)
 }
 
-/// Whether this machine has no address.
+/// Whether the peer URL has an unspecified address, which means that this machine has no IP
+/// address.
 pub(super) fn lacks_address(peer_url: &str) -> bool {
     address_of(peer_url).is_some_and(|ip| ip.is_unspecified())
 }
 
-/// Whether the others look for this machine's member where it does not listen: the list has the new
-/// address already, or an old one that the machine has no more.
+/// Whether the other members try to reach this machine's member at an address where it does not
+/// listen. The member list has either the new address already, or an old address that the machine
+/// no longer has.
 pub(super) fn listed_elsewhere(look: &Look<'_>, own: &Member) -> bool {
     let told = own.peer_urls.contains(&look.desired.etcd.peer_url);
     let there = |ip| look.observed.host.addresses.contains(&ip);
     look.observed.etcd.member_at_old_address && (told || !own.address().is_some_and(there))
 }
 
-/// Whether its member answers at its address of now. To be listed there is all it needs, whatever else
-/// is new, and takes it from nobody: others that could not do without it find it by that.
+/// Whether the local member responds at the machine's current address. If so, updating the member
+/// list is enough to make it reachable and disrupts nobody, even if other settings still need a
+/// restart.
 pub(super) fn there(look: &Look<'_>, own: &Member) -> bool {
     !look.observed.etcd.member_at_old_address && own.answers()
 }
 
-/// Blocks a machine whose disk is a copy of a running member's. Call this only while etcd is not
-/// running here: a member that answers at another machine's address is then the original.
+/// Blocks a machine whose disk is a clone of a running member's disk. Call this only while etcd is
+/// not running on this machine: a member that responds at another machine's address is then the
+/// original.
 pub(super) fn cloned(look: &Look<'_>, own: &Member) -> Option<Verdict> {
     let address = own.address()?;
     let elsewhere = !look.observed.host.addresses.contains(&address)
@@ -48,16 +53,17 @@ pub(super) fn cloned(look: &Look<'_>, own: &Member) -> Option<Verdict> {
     (elsewhere && own.answers()).then(|| {
         Verdict::blocked(
             format!(
-                "etcd is not started: its member {} is running at {address}, so this machine's disk is a copy of that machine's",
+                "refusing to start etcd: member {} is already running at {address}, so this machine's disk is a clone of that machine's disk",
                 own.shown()
             ),
-            "delete this copy, and clone only machines that never had a config; to move the member here instead, turn the original off",
+            "delete this clone, and clone only machines that never had a config; to move the etcd member here instead, turn off the original machine",
         )
     })
 }
 
-/// The cluster looks for this machine's member where it is no more, or soon will be: it is told before
-/// the manifest is changed, so that a power cut in between leaves only that to be done.
+/// Updates the member's peer URL in the cluster after this machine's address has changed. The
+/// update precedes the manifest change, so that after a power failure only the manifest remains to
+/// be written.
 pub(super) fn moved(look: &Look<'_>, members: &[Member], own: &Member) -> Option<Verdict> {
     let (url, name) = (&look.desired.etcd.peer_url, &look.desired.hostname);
     if own.peer_urls.contains(url) || lacks_address(url) {
@@ -66,26 +72,26 @@ pub(super) fn moved(look: &Look<'_>, members: &[Member], own: &Member) -> Option
     if let Some(other) = members.iter().find(|m| m.peer_urls.contains(url)) {
         return Some(Verdict::blocked(
             format!(
-                "this machine's address {url} is that of member {}",
+                "this machine's etcd peer address {url} is already used by etcd member {}",
                 other.shown()
             ),
             format!(
-                "give this machine another address; or if {0} is gone: machinectl etcd remove {1}",
+                "give this machine a different address or, if etcd member {0} is permanently gone: machinectl etcd remove {1}",
                 other.shown(),
                 other.id
             ),
         ));
     }
     if own.learner {
-        // etcd up to 3.6.11 takes a learner that is told of elsewhere for a voter.
+        // etcd up to 3.6.11 treats a learner as a voter after its peer URL is updated.
         let promoted = || promotion(members, own);
-        let waits = || Verdict::wait("etcd's new address waits until its member has its vote");
+        let waits = || Verdict::wait("waiting for this machine's etcd learner to be promoted before its address is updated");
         return Some(if own.answers() {
             promoted().unwrap_or_else(waits)
         } else {
             Verdict::blocked(
-                "this machine's address changed before its member of etcd had its vote",
-                format!("machinectl etcd leave --discard -n {name}: it then joins anew"),
+                "this machine's address changed while its etcd member was still a learner",
+                format!("machinectl etcd leave --discard -n {name} discards the learner, and the machine then rejoins etcd"),
             )
         });
     }

@@ -1,5 +1,5 @@
-//! Members on machines of their own: what a control plane without one waits for, and a machine of role
-//! `etcd` before it is one.
+//! Plans for clusters whose etcd runs on dedicated machines: when a control plane without an etcd
+//! member may start, and what a machine of role `etcd` waits for before it joins.
 
 use std::net::IpAddr;
 
@@ -9,21 +9,22 @@ use crate::observed::Probe;
 use crate::stable_text::WAITING_FOR_BOOTSTRAP;
 use crate::verdict::Verdict;
 
-/// No member is to be here. An API server makes a cluster of an empty etcd, whose machines that has, so the
-/// first one waits for the order all the same; one that has begun is never held back.
+/// Plans the `etcd` stage on a machine that runs no etcd member. An API server creates a new
+/// cluster when it starts on an empty etcd, so the first one still waits for the bootstrap request.
+/// An API server that has run before is never delayed.
 pub(super) fn external_etcd(look: &Look<'_>) -> Verdict {
     let (desired, observed) = (look.desired, look.observed);
     let there = |file: &RenderedFile| {
         let seen = observed.host.files.get(&file.path);
         matches!(seen, Some(Probe::Seen(_) | Probe::Unreadable(_)))
     };
-    // The manifest is gone with each boot; who was in the cluster is remembered.
+    // The manifest does not survive a reboot, but the stored list of control planes does.
     let begun = desired.api_server.iter().any(there) || !desired.control_planes.is_empty();
     let no_member = !desired.etcd.machines.is_empty() && observed.etcd.listens != Probe::Seen(());
     if !desired.etcd.elsewhere || begun || observed.orders.bootstrap_done {
         return Verdict::Settled;
     }
-    // It would end again and again, and be started after longer and longer pauses.
+    // Without etcd the API server would crash repeatedly and be restarted with growing delays.
     if observed.orders.bootstrap_ordered && no_member {
         let at: Vec<_> = desired
             .etcd
@@ -32,7 +33,7 @@ pub(super) fn external_etcd(look: &Look<'_>) -> Verdict {
             .map(IpAddr::to_string)
             .collect();
         return Verdict::wait(format!(
-            "no member of etcd listens at {}: the first one has to begin there",
+            "no etcd member is listening at {}: bootstrap etcd on one of those machines first",
             at.join(", ")
         ));
     }
@@ -42,40 +43,42 @@ pub(super) fn external_etcd(look: &Look<'_>) -> Verdict {
     no_members(look)
 }
 
-/// It may have to begin; or the others are off, or the endpoint is a wrong one.
+/// Returns the verdict for a control plane that finds no cluster. The cluster may need a bootstrap,
+/// the other machines may be off, or the endpoint may be wrong.
 pub(super) fn no_members(look: &Look<'_>) -> Verdict {
     Verdict::unbegun(
         format!(
-            "no cluster answers at the endpoint {}: {WAITING_FOR_BOOTSTRAP}, or for a control plane to \
-             answer there",
+            "no cluster is responding at the endpoint {}: {WAITING_FOR_BOOTSTRAP}, or for a control plane to respond there",
             look.desired.endpoint()
         ),
-        "machinectl bootstrap, on exactly one control plane, if the cluster has never begun",
+        "if this is a new cluster, run machinectl bootstrap on exactly one control plane",
     )
 }
 
-/// A machine of role `etcd` is told where others are: none of them may have begun yet.
+/// Returns the verdict for a machine of role `etcd` that cannot reach any of the configured
+/// members. Possibly none of them has been bootstrapped yet.
 pub(super) fn alone(look: &Look<'_>) -> Verdict {
     let why = match &look.observed.etcd.members {
         Probe::Unreadable(why) => format!(": {why}"),
         _ => String::new(),
     };
     if look.observed.orders.bootstrap_done {
-        // Never again by itself: what is lost may live on elsewhere.
+        // Never bootstrap again automatically, because the original cluster may still exist on
+        // other machines.
         Verdict::blocked(
             format!(
-                "this machine was a member and its etcd data is gone; it will not start a second cluster, \
-                 and no member answers at cluster.etcd.members{why}"
+                "this machine was an etcd member but has lost its etcd data, and will not \
+                 bootstrap a second cluster; no member listed in cluster.etcd.members is \
+                 responding{why}"
             ),
-            "bring another machine of role etcd up: this one then joins again; or restore a snapshot",
+            "start another machine of role etcd so that this machine can rejoin, or restore an etcd snapshot",
         )
     } else {
         Verdict::unbegun(
             format!(
-                "no member answers at cluster.etcd.members: {WAITING_FOR_BOOTSTRAP}, or for a \
-                 member to answer there{why}"
+                "no etcd member listed in cluster.etcd.members is responding: {WAITING_FOR_BOOTSTRAP}, or for a member to respond{why}"
             ),
-            "machinectl bootstrap, on exactly one machine of role etcd",
+            "run machinectl bootstrap on exactly one machine of role etcd",
         )
     }
 }

@@ -1,4 +1,5 @@
-//! The order to begin a new cluster here: carried out, unless somebody else has begun it by now.
+//! Carries out a request to bootstrap a new cluster on this machine, unless another machine has
+//! bootstrapped the cluster in the meantime.
 
 use std::time::Duration;
 
@@ -8,27 +9,28 @@ use super::look::Look;
 use crate::files::RenderedFile;
 use crate::verdict::Verdict;
 
-/// For how long nobody else is told to begin in this machine's place.
+/// The age after which a bootstrap request counts as stale, because the operator may have
+/// bootstrapped another machine instead.
 pub(super) const OLD: Duration = Duration::from_secs(600);
 
-/// The first member of a new cluster. Between the order and this there may be a power cut, and days: whoever
-/// was told to begin in this machine's place has, by now.
+/// Starts the first etcd member of a new cluster. A power failure may delay this by days after the
+/// request, and another machine may have been bootstrapped by then.
 pub(super) fn bootstrap(look: &Look<'_>, manifest: &RenderedFile) -> Verdict {
     let (observed, name) = (look.observed, &look.desired.hostname);
     let Some(other) = &observed.etcd.begun_elsewhere else {
         let old =
             observed.orders.bootstrap_earlier && look.since(observed.orders.bootstrap_since) >= OLD;
-        // The power may have come back everywhere, and their etcd needs its time too.
+        // All machines may have just regained power, and their etcd members need time to start.
         if old && observed.host.up < LISTENS {
             return Verdict::blocked(
                 format!(
-                    "this machine was told to bootstrap long ago, and has just started: it waits {} s for \
-                     members that there may be by now",
+                    "this machine has just booted with an old bootstrap request: waiting {} s in case another machine has bootstrapped the cluster since",
                     LISTENS.as_secs()
                 ),
                 format!(
-                    "where no other machine was told to since: machinectl etcd join -n {name} calls the order off, \
-                     and machinectl bootstrap -n {name} gives it anew"
+                    "to skip the wait if no other machine was bootstrapped: cancel the request \
+                     with machinectl etcd join -n {name}, then run machinectl bootstrap -n {name} \
+                     again"
                 ),
             );
         }
@@ -40,10 +42,10 @@ pub(super) fn bootstrap(look: &Look<'_>, manifest: &RenderedFile) -> Verdict {
     }
     Verdict::blocked(
         format!(
-            "this machine was told to bootstrap the cluster, and {other} has begun it meanwhile"
+            "this machine has a pending bootstrap request, but {other} has already bootstrapped the cluster"
         ),
         format!(
-            "machinectl etcd join -n {name}: the order is called off, and it joins that cluster"
+            "machinectl etcd join -n {name} cancels the bootstrap and joins the existing cluster"
         ),
     )
 }

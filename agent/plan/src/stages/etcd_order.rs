@@ -1,5 +1,6 @@
-//! What a person has ordered about this machine's member of etcd. Each step is decided from what is
-//! seen, so that any of them can be cut short; what was there before is kept aside, never deleted.
+//! Carries out the operator's etcd operations on this machine: recover, leave and discard. Every
+//! step is derived from observations, so any step may be interrupted. Existing data is moved aside
+//! and never deleted.
 
 use std::time::Duration;
 
@@ -13,11 +14,12 @@ use crate::observed::{Probe, Restored};
 use crate::order::{EtcdOrder, EtcdVerb, RecoverySource};
 use crate::verdict::Verdict;
 
-/// The verdict, where an order has something to say.
+/// Returns the verdict for an etcd operation, or `None` if the operation is finished and no longer
+/// affects the `etcd` stage.
 pub(super) fn plan(look: &Look<'_>, order: &EtcdOrder) -> Option<Verdict> {
     match &order.verb {
         EtcdVerb::Leave if order.done => Some(Verdict::blocked(
-            format!("this machine left etcd by order ({})", order.id),
+            format!("this machine left etcd at an operator's request (operation {})", order.id),
             format!("machinectl etcd join -n {}", look.desired.hostname),
         )),
         _ if order.done => None,
@@ -27,12 +29,13 @@ pub(super) fn plan(look: &Look<'_>, order: &EtcdOrder) -> Option<Verdict> {
     }
 }
 
-/// For how much of a boot a recovery that was ordered before it is put off. The power that went in between
-/// may have brought other members back with this machine: until their etcd serves, which takes minutes where
-/// machines are slow, their silence says nothing.
+/// How long after boot a machine waits for other etcd members before it carries out a recovery or
+/// an old bootstrap request from an earlier boot. Other members may have regained power at the same
+/// time, and slow machines need minutes to start etcd.
 pub(super) const LISTENS: Duration = Duration::from_secs(300);
 
-/// The old data stays where it is until the new is whole.
+/// Plans the next step of an etcd recovery. The old data stays in place until the restored data is
+/// complete.
 fn recover(look: &Look<'_>, order: &EtcdOrder, source: &RecoverySource) -> Verdict {
     let finish = || Action::FinishEtcdOrder {
         order: order.id.clone(),
@@ -44,13 +47,12 @@ fn recover(look: &Look<'_>, order: &EtcdOrder, source: &RecoverySource) -> Verdi
     if !order.force && earlier && look.observed.host.up < LISTENS {
         return Verdict::blocked(
             format!(
-                "this machine has started since it was told to recover etcd: it waits {} s for members that \
-                 may come back too",
+                "this machine has rebooted since the etcd recovery was requested: waiting {} s in case other etcd members come back too",
                 LISTENS.as_secs()
             ),
             format!(
-                "machinectl etcd join -n {0} calls the recovery off; machinectl etcd recover --force -n {0} does \
-                 not wait, where the others are gone for good",
+                "cancel the recovery with machinectl etcd join -n {0}; if the other members are \
+                 permanently gone, skip the wait with machinectl etcd recover --force -n {0}",
                 look.desired.hostname
             ),
         );
@@ -74,7 +76,8 @@ fn recover(look: &Look<'_>, order: &EtcdOrder, source: &RecoverySource) -> Verdi
     }
 }
 
-/// Out of the list first, while the others can say whether they outlive it.
+/// Plans the next step of leaving etcd. The member is removed from the list first, while it is
+/// still possible to check that the others keep quorum.
 fn leave(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
     let (observed, desired) = (look.observed, look.desired);
     let (data, kept, gone) = (
@@ -84,21 +87,21 @@ fn leave(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
     );
     let members = match &observed.etcd.members {
         Probe::Seen(members) => members,
-        // After a reboot this machine's own vote may be the one that the others lack to let it go.
+        // After a reboot, the others may need this member's vote to remove it.
         Probe::Unreadable(_) if etcd_start::is_down(look) => return etcd_start::go_on(look),
         Probe::Unreadable(why) => {
             return Verdict::wait(format!(
-                "leaves etcd when a member with a vote answers: {why}"
+                "cannot leave etcd until a voting member responds: {why}"
             ));
         }
-        // Its data was set aside, and who it was with it; and a new cluster is to begin here, of which
-        // nobody knows yet. What is left is to say that it is done.
+        // The data and membership were already set aside, and a bootstrap is pending here, so no
+        // member list exists. Only marking the operation as done remains.
         Probe::Absent
             if observed.orders.bootstrap_ordered && (data, kept) == (&gone, &Probe::Absent) =>
         {
             return put_aside(look, order);
         }
-        Probe::Absent => return Verdict::wait("leaves etcd when a member with a vote is known"),
+        Probe::Absent => return Verdict::wait("cannot leave etcd until a voting member is found"),
     };
     let Some(own) = own(look, members) else {
         return put_aside(look, order);
@@ -111,26 +114,27 @@ fn leave(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
             });
             return Verdict::act(actions);
         }
-        // It is the turn that is taken next.
+        // The next step is to acquire the maintenance lock.
         (None, Err(verdict)) => verdict,
         (Some(why), _) => Verdict::blocked(
             format!("cannot leave etcd: {why}"),
             format!(
-                "bring other members up; or call it off: machinectl etcd join -n {}",
+                "start the other etcd members, or cancel leaving with: machinectl etcd join -n {}",
                 desired.hostname
             ),
         ),
     };
     match waits {
         act @ Verdict::Act { .. } => act,
-        // What it waits for may need its vote.
+        // Start the local member while waiting, because the cluster may need its vote to make
+        // progress.
         _ if etcd_start::is_off(look) => etcd_start::go_on(look),
         waits => waits,
     }
 }
 
-/// Who has no data any more is away already, and another may need it out of the list to be done with its
-/// own turn.
+/// Requires the maintenance lock for leaving, unless the member has no data. Such a member is
+/// already unavailable, and the lock's holder may need it removed in order to finish.
 fn under_lock(look: &Look<'_>, order: &EtcdOrder) -> Result<Vec<Action>, Verdict> {
     match look.observed.etcd.data {
         Probe::Absent => Ok(Vec::new()),
@@ -148,7 +152,8 @@ fn put_aside(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
         return waits;
     }
     let order = order.id.clone();
-    // The cluster that was ordered here had begun: without its data the order would begin another.
+    // Finish a bootstrap that has already created data. Otherwise the request would bootstrap a
+    // second cluster once the data is gone.
     let begun =
         look.observed.orders.bootstrap_ordered && look.observed.etcd.data == Probe::Seen(());
     let mut actions = vec![Action::FinishBootstrap; usize::from(begun)];
@@ -159,8 +164,9 @@ fn put_aside(look: &Look<'_>, order: &EtcdOrder) -> Verdict {
     Verdict::act(actions)
 }
 
-/// What has to be done, or waited for, until nothing of the control plane runs here. The API server
-/// goes first: it must never serve one state after another.
+/// Returns the next step in stopping the local control plane, or `None` once everything has
+/// stopped. The API server stops before etcd, so that one process never serves two different data
+/// sets.
 fn stopped(look: &Look<'_>) -> Option<Verdict> {
     let (observed, desired) = (look.observed, look.desired);
     let clients = desired.controllers.iter().chain(&desired.api_server);
@@ -169,7 +175,7 @@ fn stopped(look: &Look<'_>) -> Option<Verdict> {
         return Some(Verdict::act(clients));
     }
     if observed.kube.api_server != Probe::Absent {
-        return Some(Verdict::wait("waits until the API server here has stopped"));
+        return Some(Verdict::wait("waiting for the local API server to stop"));
     }
     let etcd = etcd_start::stop(look);
     if !etcd.is_empty() {
@@ -177,9 +183,9 @@ fn stopped(look: &Look<'_>) -> Option<Verdict> {
     }
     match &observed.orders.etcd_runs {
         Probe::Absent => None,
-        Probe::Seen(()) => Some(Verdict::wait("waits until etcd here has stopped")),
+        Probe::Seen(()) => Some(Verdict::wait("waiting for the local etcd member to stop")),
         Probe::Unreadable(why) => Some(Verdict::wait(format!(
-            "cannot tell whether etcd here has stopped: {why}"
+            "cannot check whether the local etcd member has stopped: {why}"
         ))),
     }
 }

@@ -1,7 +1,9 @@
-//! An API server ends before the pod of its member of etcd restarts.
+//! Stops the local API server before the local etcd pod restarts.
 //!
-//! It has no other member, and clients keep their connections to it however unready it is: their requests would hang. So would kubelet's
-//! own about the pod of before, which it waits for before it starts the next. An API server that ends sends them all to the others.
+//! The API server uses only the local etcd member, and clients keep their connections even when it
+//! is not ready, so their requests would hang. That includes the kubelet's request about the old
+//! etcd pod, which must finish before the new pod starts. Stopping the API server moves all clients
+//! to the other control planes.
 
 use std::time::Duration;
 
@@ -13,10 +15,12 @@ use crate::files::RenderedFile;
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
-/// Twice what kubelet may take to hear of it and end it. Then etcd restarts all the same.
+/// How long to wait for the API server to stop before etcd restarts anyway. This is twice the time
+/// that the kubelet may need to notice the change and stop the pod.
 const ENDS: Duration = Duration::from_secs(120);
 
-/// What is done of this verdict about a member that has begun. The stage `control-plane` starts the API server again.
+/// Adjusts the verdict for a running etcd member so that the API server stops before etcd restarts.
+/// The `control-plane` stage starts the API server again.
 pub(super) fn after_api_server(look: &Look<'_>, etcd: &RenderedFile, verdict: Verdict) -> Verdict {
     let restarts = !look.desired.etcd.is_unit && runs(look, etcd) && right(look, etcd).is_none();
     if !restarts || look.desired.api_server.is_none() || !serves_beside_others(look) {
@@ -33,12 +37,13 @@ pub(super) fn after_api_server(look: &Look<'_>, etcd: &RenderedFile, verdict: Ve
             }
             let lock = look.observed.etcd.maintenance_lock.seen();
             if lock.is_some_and(|seen| look.within(ENDS, seen.maintenance_lock.since)) {
-                Verdict::wait(format!("{NOT_RESTARTED}: the API server ends first"))
+                Verdict::wait(format!("{NOT_RESTARTED}: waiting for the local API server to stop"))
             } else {
                 Verdict::act(actions)
             }
         }
-        // The restart has to wait after all, and the others may need this API server meanwhile.
+        // The etcd restart is blocked after all, so restart the API server: the cluster may need it
+        // in the meantime.
         Verdict::Blocked { .. } if was_ended(look) => match pods::control_plane(look) {
             starts @ Verdict::Act { .. } => starts,
             _ => verdict,
@@ -47,7 +52,7 @@ pub(super) fn after_api_server(look: &Look<'_>, etcd: &RenderedFile, verdict: Ve
     }
 }
 
-/// Whether the API server's manifest has gone under this machine's lock.
+/// Whether the API server's manifest was removed while this machine holds the maintenance lock.
 fn was_ended(look: &Look<'_>) -> bool {
     let (observed, api_server) = (look.observed, look.desired.api_server.as_ref());
     let manifest = api_server.and_then(|file| observed.host.files.get(&file.path));
@@ -57,7 +62,7 @@ fn was_ended(look: &Look<'_>) -> bool {
         && ours.is_some_and(|(seen, (_, own))| seen.maintenance_lock.member == own.id)
 }
 
-/// Whether this machine's member serves, and the others are a quorum without it.
+/// Whether the local member is a healthy voter and the other voters form a quorum without it.
 fn serves_beside_others(look: &Look<'_>) -> bool {
     maintenance_lock::own(look).is_some_and(|(members, own)| {
         let voters = members.iter().filter(|member| !member.learner);

@@ -1,4 +1,5 @@
-//! Room in etcd's database: what its file does not use is given back, and where it is full it loses its history.
+//! The `space` stage, which defragments etcd's database to reclaim unused space. If the database is
+//! full, its history is compacted too.
 
 use super::etcd_address::begun;
 use super::look::Look;
@@ -10,13 +11,14 @@ use crate::membership::{Member, absence_refused};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
-/// What a smaller file could give back is worth no pause.
+/// The smallest database file that is worth defragmenting. A smaller file would not free enough
+/// space to justify pausing the member.
 const WORTH: u64 = 100 << 20;
 
-/// Where a member's data is.
 const DATA: &str = "/var/lib/etcd";
 
-/// What fails is a condition, and no reason for this stage to wait: nothing of the machine depends on it.
+/// Defragments etcd if needed. This stage never blocks, because nothing on the machine depends on
+/// it; a failure is reported as a condition.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
     let open = observed.orders.etcd.seen().is_some_and(|order| !order.done);
@@ -42,7 +44,8 @@ fn told<'a>(look: &Look<'a>, member: &Member) -> Option<&'a MemberStatus> {
     look.observed.etcd.told.get(&member.id)
 }
 
-// While nothing can be written nobody can take a turn: the leader's machine does it for all, one after the other.
+// Recovers from a NOSPACE alarm. Nobody can acquire the maintenance lock while etcd rejects writes,
+// so the leader's machine defragments all members, one at a time.
 fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
     let tight = |member: &&Member| told(look, member).is_some_and(MemberStatus::has_hardly_room);
     let mut next: Vec<_> = members.iter().filter(tight).collect();
@@ -64,14 +67,14 @@ fn make_room(look: &Look<'_>, members: &[Member]) -> Verdict {
     let disarm = |(id, alarm): &(_, String)| Action::DisarmAlarm {
         id: *id,
         alarm: alarm.clone(),
-        why: "there is room again",
+        why: "the etcd database has free space again",
     };
     let full = look.observed.etcd.alarms.iter();
     let full = full.filter(|(_, alarm)| alarm == NOSPACE);
     Verdict::act(full.map(disarm).collect())
 }
 
-// Each machine for its own member, in its turn, and who leads last.
+// Each machine defragments its own member under the maintenance lock. The etcd leader goes last.
 fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
     let worth = |member: &Member| {
         let told = told(look, member);
@@ -83,12 +86,14 @@ fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
     if !worth(own) || lately || !well || (own.leader && others().any(worth)) {
         return Verdict::Settled;
     }
-    // Nobody serves in its place: only before it is full, which would be worse.
+    // If the cluster cannot serve without this member, pause it only once the database is half
+    // full, because a full database is worse.
     let alone = members.len() == 1 || absence_refused(members, own.id).is_some();
     if alone && !told(look, own).is_some_and(MemberStatus::is_half_full) {
         return Verdict::Settled;
     }
-    // It writes all that is in use a second time, beside what it logs meanwhile: an etcd whose disk is full ends.
+    // Defragmenting writes a second copy of the live data while the log keeps growing, and etcd
+    // exits if its disk fills up.
     let free = look
         .observed
         .host
@@ -103,7 +108,7 @@ fn give_back(look: &Look<'_>, members: &[Member], own: &Member) -> Verdict {
     let Some(act) = defragment(own, false) else {
         return Verdict::Settled;
     };
-    let waits = "etcd is not defragmented";
+    let waits = "cannot defragment etcd yet";
     match before(look, Purpose::RestartEtcd, Some(DEFRAGMENT), waits) {
         Ok(first) => Verdict::act([first, vec![act]].concat()),
         Err(Verdict::Act { actions }) => Verdict::act(actions),

@@ -1,4 +1,5 @@
-//! As what this machine's member of etcd runs: a static pod, or a unit. When it may is the stage's to say.
+//! Starts and stops this machine's etcd member, which runs as a static pod or as a systemd unit.
+//! The `etcd` stage decides when to do so.
 
 use super::etcd_address::{begun, listed_elsewhere};
 use super::look::{Look, writes};
@@ -10,10 +11,11 @@ use crate::membership::{Member, restart_refused};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
-/// What a member that is to take new arguments, and does not yet, is said to do.
-pub(super) const NOT_RESTARTED: &str = "etcd is not restarted with what is new";
+/// The start of the status message for an etcd member whose restart with new settings is delayed.
+pub(super) const NOT_RESTARTED: &str = "cannot restart etcd with its new settings yet";
 
-/// As a pod it runs once its manifest is there, which is kubelet's to see to; as a unit it is seen to here.
+/// Starts etcd with this file. For a static pod, it writes the manifest and leaves the rest to the
+/// kubelet. For a systemd unit, it also starts the unit.
 pub(super) fn start(look: &Look<'_>, file: &RenderedFile) -> Verdict {
     match look.desired.etcd_unit_of(file) {
         Some(unit) => units::restarted(look, &unit),
@@ -21,13 +23,14 @@ pub(super) fn start(look: &Look<'_>, file: &RenderedFile) -> Verdict {
     }
 }
 
-/// Starts a member that has begun.
+/// Starts an etcd member that already has data.
 pub(super) fn go_on(look: &Look<'_>) -> Verdict {
     let told = look.desired.etcd.begun.last();
     told.map_or(Verdict::Settled, |file| start(look, file))
 }
 
-/// Whether something here starts this machine's member, or has.
+/// Whether etcd has been started on this machine: its unit is running or its static pod manifest
+/// exists.
 pub(super) fn runs(look: &Look<'_>, manifest: &RenderedFile) -> bool {
     if look.desired.etcd.is_unit {
         units::runs(look, ETCD)
@@ -37,7 +40,7 @@ pub(super) fn runs(look: &Look<'_>, manifest: &RenderedFile) -> bool {
     }
 }
 
-/// Whether this is what it was started with.
+/// Whether etcd was started with exactly this manifest or argument file.
 pub(super) fn applied(look: &Look<'_>, file: &RenderedFile) -> bool {
     let unit = look.desired.etcd_unit_of(file);
     look.observed
@@ -45,7 +48,8 @@ pub(super) fn applied(look: &Look<'_>, file: &RenderedFile) -> bool {
         && unit.is_none_or(|unit| units::started_with(look, unit.name, &unit.inputs))
 }
 
-/// With what it was started, if that is as right as what is written now.
+/// Returns the file that etcd was started with, if that file is still acceptable and so no restart
+/// is needed.
 pub(super) fn right<'a>(
     look: &'a Look<'_>,
     manifest: &'a RenderedFile,
@@ -54,7 +58,8 @@ pub(super) fn right<'a>(
     right.find(|file| applied(look, file))
 }
 
-/// Whether this machine's member runs as it was told before, and the others cannot do without it for now.
+/// Whether etcd runs with outdated settings and cannot restart yet, because the other members need
+/// it for quorum.
 pub(super) fn waits_to_restart(look: &Look<'_>) -> bool {
     let Some(manifest) = &look.desired.etcd.start else {
         return false;
@@ -68,7 +73,8 @@ pub(super) fn waits_to_restart(look: &Look<'_>) -> bool {
         })
 }
 
-/// What to say where the others cannot do without this member: who is missed, and the way out if it is for good.
+/// Returns the verdict for a restart that would cost etcd its quorum. The hint names an unreachable
+/// member and how to remove it if it is permanently gone.
 pub(super) fn not_restarted<'a>(
     mut members: impl Iterator<Item = &'a Member>,
     own: Option<&Member>,
@@ -80,13 +86,13 @@ pub(super) fn not_restarted<'a>(
     match silent.map(Member::shown) {
         Some(name) => Verdict::blocked(
             reason,
-            format!("bring {name} up; if it is gone for good: machinectl etcd remove {name}"),
+            format!("start etcd member {name} or, if it is permanently gone: machinectl etcd remove {name}"),
         ),
         None => Verdict::wait(reason),
     }
 }
 
-/// Whether it has data, and nothing that starts it as this machine is now.
+/// Whether etcd has data on this machine but is not started with the machine's current settings.
 pub(super) fn is_down(look: &Look<'_>) -> bool {
     let (observed, desired) = (look.observed, look.desired);
     let mut files = desired.etcd.begun.iter().chain(&desired.etcd.start);
@@ -94,18 +100,20 @@ pub(super) fn is_down(look: &Look<'_>) -> bool {
     observed.etcd.data == Probe::Seen(()) && desired.etcd.start.is_some() && !serves
 }
 
-/// Whether it has data, and nothing has started it since the machine did.
+/// Whether etcd has data on this machine but has not been started since the machine booted.
 pub(super) fn is_off(look: &Look<'_>) -> bool {
     let file = look.desired.etcd.start.as_ref();
     let off = file.is_some_and(|file| !runs(look, file));
     off && look.observed.etcd.data == Probe::Seen(())
 }
 
-/// What has to be done until nothing starts it; nothing where that is so.
+/// Returns the actions that stop etcd and keep it from starting again. The list is empty if etcd is
+/// already stopped.
 pub(super) fn stop(look: &Look<'_>) -> Vec<Action> {
     let mut actions = pods::removals(look, &look.desired.etcd.start);
-    // One that waits to be started again has nothing locked: that it was told to stop is what counts. Its
-    // arguments go after that, and without them nobody starts it.
+    // A unit that is waiting for an automatic restart holds no file lock, so always stop it
+    // explicitly. Its argument file is removed afterwards, and the unit cannot start without that
+    // file.
     if look.desired.etcd.is_unit && (units::runs(look, ETCD) || !actions.is_empty()) {
         let unit = ETCD.to_owned();
         actions.insert(0, Action::StopUnit { unit });

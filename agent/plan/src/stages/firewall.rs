@@ -1,11 +1,12 @@
-//! Whom the machine lets in. A stage of its own that no other needs: rules that cannot be loaded leave
-//! those that are, and everything else goes on.
+//! The `firewall` stage. No other stage depends on it: if the new rules cannot be loaded, the old
+//! rules stay active and everything else continues.
 
 use super::look::Look;
 use super::units;
 use crate::verdict::Verdict;
 
-/// A change replaces the rules while they hold: nobody is let in for a moment, and no connection ends.
+/// Reloads the firewall when its rules change. The rules are replaced atomically, so the machine is
+/// never unprotected and no connection is dropped.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     units::reloaded(look, &look.desired.firewall)
 }

@@ -1,4 +1,5 @@
-//! Hostname, sysctls, modules, links, time servers.
+//! The `host` stage, which applies the host name, sysctls, kernel modules, network links and time
+//! servers.
 
 use super::look::{Look, removals, writes};
 use crate::action::Action;
@@ -13,7 +14,8 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
             name: look.desired.hostname.clone(),
         });
     }
-    // An authority that is not trusted any more must not be for as long as the machine is up.
+    // Remove files from earlier configs. Otherwise a CA that was removed from the config would stay
+    // trusted until the next boot.
     for path in [
         render::TRUSTED,
         render::MODULE_PARAMETERS,
@@ -30,13 +32,13 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         if files.is_empty() && told {
             continue;
         }
-        // What was told is not known then, and the same again at each look would be a loop without a
-        // pause.
+        // The unit's state is unknown. Restarting it in every reconcile pass would be a busy loop.
         if let Some(Probe::Unreadable(why)) = look.observed.host.units.get(unit.name) {
             silent = Some(super::units::silent(unit, why));
             continue;
         }
-        // networkd makes what a new file says, and leaves what an old one has made.
+        // systemd-networkd creates the links in new files, but does not delete the links that old
+        // files created.
         let gone = files.iter().filter_map(|action| match action {
             Action::RemoveFile { path } => Some(path),
             Action::WriteFile { file } => Some(&file.path),
@@ -53,8 +55,8 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         actions.extend(gone.collect::<Vec<_>>());
         actions.extend(files);
         let (unit, inputs) = (unit.name.to_owned(), unit.inputs.clone());
-        // networkd keeps its links through a reload; the others are one-shot
-        // units or hold no connections.
+        // systemd-networkd keeps its links during a reload. The other units are one-shot or hold no
+        // connections, so a restart is harmless.
         actions.push(if unit == "systemd-networkd.service" {
             Action::ReloadUnit { unit, inputs }
         } else {
@@ -66,13 +68,13 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     {
         return Verdict::wait(why);
     }
-    // Nothing above the network can be right without the node's address.
+    // All later stages need the node's IP address.
     match look.observed.host.node_ip {
         Probe::Seen(_) => Verdict::act(actions),
         _ if !actions.is_empty() => Verdict::act(actions),
         _ => Verdict::blocked(
-            "no address of this machine is the node's",
-            "check the link and machine.nodeAddress.subnets",
+            "none of this machine's IP addresses can be used as the node address",
+            "check the network link and machine.nodeAddress.subnets in the config",
         ),
     }
 }

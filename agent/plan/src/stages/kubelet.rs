@@ -1,4 +1,5 @@
-//! kubelet: when it may begin, with what, and what goes before it begins anew.
+//! The `kubelet` stage, which decides when the kubelet may start, with which credentials, and
+//! whether to drain the node before a restart.
 
 use machine_config::Role;
 
@@ -10,8 +11,9 @@ use crate::minors::{Part, skew};
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
-/// Pods that have processors or memory for themselves leave before those are given out anew: they would share them
-/// with others. Where kubelet does not run nobody could end them.
+/// Plans the `kubelet` stage. If a restart resets the kubelet's exclusive CPU or memory
+/// assignments, the node is drained first, because pods would otherwise share those resources. The
+/// drain is skipped if the kubelet is not running, since nothing could stop the pods.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let restarts = |action: &Action| matches!(action, Action::RestartUnit { .. });
     match started(look) {
@@ -35,12 +37,12 @@ fn started(look: &Look<'_>) -> Verdict {
         return Verdict::Settled;
     };
     if look.desired.role != Role::Worker {
-        // Alone it would ask in vain, several times a second, for a cluster that is not there.
+        // Without a cluster, the kubelet would only send failing requests several times a second.
         let told = started_with(look, unit.name, &unit.inputs);
         return if told || has_pods(look) || joins(look) {
             supervise(look, unit, &unit.inputs)
         } else {
-            Verdict::wait("there is no pod of the control plane to run yet")
+            Verdict::wait("the kubelet has no control plane pod to run yet")
         };
     }
     if let (Some(cluster), Some(own)) = (
@@ -50,10 +52,10 @@ fn started(look: &Look<'_>) -> Verdict {
     {
         return Verdict::blocked(
             format!(
-                "kubelet v1.{own} is not started: the cluster has Kubernetes v1.{cluster}, which does not take it"
+                "refusing to start kubelet v1.{own}: it is too old for the cluster's Kubernetes v1.{cluster}"
             ),
             format!(
-                "machinectl upgrade -n {}, with a release that the cluster runs",
+                "upgrade to a release that includes the cluster's Kubernetes version: machinectl upgrade -n {}",
                 look.desired.hostname
             ),
         );
@@ -70,17 +72,18 @@ fn started(look: &Look<'_>) -> Verdict {
     if !started_with(look, unit.name, inputs) {
         match certificate {
             Probe::Seen(()) => {}
-            // Without a certificate and without anybody to ask for one, kubelet ends and is
-            // started again for as long as that lasts, which helps nobody.
+            // Without a certificate or an API server to request one from, the kubelet would only
+            // crash and restart.
             _ if look.observed.kube.endpoint.seen().is_none() => {
-                return Verdict::wait("no API server of this cluster answers at its endpoint yet");
+                return Verdict::wait("no API server is responding at the cluster endpoint yet");
             }
             Probe::Absent => {
                 return Verdict::wait(
-                    "no control plane machine has signed kubelet's certificate yet",
+                    "waiting for a control plane to sign the kubelet's client certificate",
                 );
             }
-            // It asks Kubernetes itself then, with a token that lasts a day.
+            // The kubelet then requests its certificate from Kubernetes, with a bootstrap token
+            // that is valid for one day.
             Probe::Unreadable(_) => {}
         }
     }
@@ -98,14 +101,14 @@ fn newer_than_cluster(look: &Look<'_>) -> Option<Verdict> {
     let has_joined = observed.kube.has_stored_minors || observed.kube.node.seen().is_some();
     (own > cluster && !has_joined && !observed.host.on_trial).then(|| {
         Verdict::blocked(
-            format!("kubelet v1.{own} is not started: it is newer than the cluster's Kubernetes v1.{cluster}"),
+            format!("refusing to start kubelet v1.{own}: it is newer than the cluster's Kubernetes v1.{cluster}"),
             format!("set cluster.kubernetesVersion to v1.{cluster} and apply the config; the machine's image must contain that version"),
         )
     })
 }
 
-/// Whether anything of this control plane was begun: a manifest is there, or what etcd's unit is told.
-/// etcd is the first.
+/// Whether any control plane component has been set up on this machine, which means that a manifest
+/// or etcd's argument file exists. etcd is always first.
 fn has_pods(look: &Look<'_>) -> bool {
     let begun = look
         .desired
@@ -119,10 +122,12 @@ fn has_pods(look: &Look<'_>) -> bool {
     })
 }
 
-/// Whether there is a cluster that this machine's member of etcd is about to join, however many are before
-/// it: its node can be there when its turn comes. Not before an API server answers where the load balancer
-/// leads, for a kubelet that asks too early tries again after seconds; nor where a person has to decide
-/// first, or where a node of its name is another machine's: its kubelet would write over that.
+/// Whether the kubelet may start early because this machine is about to join an existing etcd
+/// cluster. The node can then register while the machine waits to join.
+///
+/// Returns `false` until the load balancer leads to a responding API server, because a kubelet that
+/// connects too early backs off for seconds. Also returns `false` if the join needs an operator's
+/// decision, or if another machine has a Node of this name, which this kubelet would overwrite.
 fn joins(look: &Look<'_>) -> bool {
     let person = |verdict| {
         matches!(

@@ -1,8 +1,10 @@
-//! etcd is led where the virtual IP is not: the API server that everybody comes to by the address, and
-//! etcd's leader, each the busiest of its kind, do not share a processor and a disk, and the loss of the address'
-//! holder is not an election too, which takes etcd one to two seconds. The loss of the leader still is.
+//! Moves etcd's leadership away from the machine that holds the virtual IP.
 //!
-//! Nor is it led from a slow disk, which all writes would wait for.
+//! That machine has the busiest API server, which should not share a CPU and a disk with the
+//! busiest etcd member. Losing that machine then also does not trigger an etcd election, which
+//! takes one to two seconds. Losing the leader still does.
+//!
+//! Leadership also moves away from a slow disk, because every write waits for the leader's disk.
 
 use super::look::Look;
 use crate::action::Action;
@@ -10,21 +12,23 @@ use crate::maintenance_lock::{Stand, stand};
 use crate::membership::Member;
 use crate::verdict::Verdict;
 
-/// Only while every voter answers and nobody is away by turn: of what is written in the milliseconds in which
-/// leadership moves etcd refuses some, and lets what a follower passed on time out (7 s).
+/// Transfers leadership only while every member responds and nobody holds the maintenance lock.
+/// During the milliseconds of a transfer, etcd rejects some writes, and writes that a follower
+/// forwarded time out after 7 s.
 pub(super) fn plan(look: &Look<'_>, members: &[Member]) -> Verdict {
     let (desired, observed) = (look.desired, look.observed);
     let own = members
         .iter()
         .find(|m| m.leader && m.peer_urls.contains(&desired.etcd.peer_url));
     let address = observed.may_lead_where_the_virtual_ip_is() && !observed.etcd.keeps_leadership;
-    // Fewer do not outlive a loss, and need each member's disk for each write.
+    // A cluster with fewer than three members tolerates no failure, and needs every member's disk
+    // for each write.
     let slow = members.len() >= 3
         && observed.etcd.slow_writes.is_some()
         && !observed.etcd.leads_though_slow;
     let why = match (address, slow) {
-        (true, _) => "it leads where the virtual IP is",
-        (_, true) => "its disk is too slow to lead",
+        (true, _) => "the etcd leader is on the machine that holds the virtual IP",
+        (_, true) => "the etcd leader's disk is too slow",
         _ => return Verdict::Settled,
     };
     let Some(own) = own else {

@@ -1,4 +1,4 @@
-//! The end of this machine's turn to be away from the others.
+//! The stage that releases the maintenance lock. Its name in status output is `turn`.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use crate::action::Action;
 use crate::observed::Probe;
 use crate::verdict::Verdict;
 
-/// For how long a manifest may be there without kubelet having heard of it: what answers is the old
-/// process. It looks by itself every 20 s.
+/// How long the kubelet may take to notice a changed manifest. Until then, the process that
+/// responds may be the old one. The kubelet polls every 20 s.
 const MANIFEST_PICKUP: Duration = Duration::from_secs(60);
 
-/// The end of this machine's turn, whatever it was for: nothing here wants it any more, and the others
-/// can count on this machine again.
+/// Releases the maintenance lock once nothing on this machine needs it and the machine's etcd
+/// member and API server are healthy again.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
     let (Some((_, own)), Probe::Seen(seen)) = (own(look), &observed.etcd.maintenance_lock) else {
@@ -24,14 +24,15 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
         return Verdict::Settled;
     }
     let keeps =
-        |why: &str| Verdict::wait(format!("this machine keeps the maintenance lock: {why}"));
+        |why: &str| Verdict::wait(format!("this machine is still holding the maintenance lock: {why}"));
     if observed.orders.going_down {
-        return keeps("it goes down");
+        return keeps("the machine is about to reboot or shut down");
     }
     if observed.host.on_trial {
-        return keeps("it has yet to prove itself with what it was started with");
+        return keeps("the machine's trial boot has not passed its health checks yet");
     }
-    // Whom the others lack may need the turn to be back, or to be gone.
+    // The etcd restart is blocked by an unavailable member, and that member may need the lock to
+    // come back or to leave.
     let heard = !seen.maintenance_lock.purpose.restarts()
         || !look.within(MANIFEST_PICKUP, seen.maintenance_lock.since);
     let acts = matches!(etcd::plan(look), Verdict::Act { .. });
@@ -40,22 +41,24 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     }
     let rules = [etcd::plan, pods::control_plane, cluster::api];
     if !own.answers() || rules.iter().any(|rule| rule(look) != Verdict::Settled) {
-        return keeps("its etcd and its API server are not well yet, or not as they should be");
+        return keeps("the local etcd member or API server is not yet healthy and up to date");
     }
     if seen.maintenance_lock.purpose.restarts()
         && look.within(MANIFEST_PICKUP, seen.maintenance_lock.since)
     {
-        return keeps("kubelet may not have heard yet of what is new");
+        return keeps("the kubelet may not have picked up the changed manifest yet");
     }
-    // What answers may be of before: where kubelet ends with what is new, nobody has run the rest of it. The others
-    // would be told the same, and all start it at the moment that kubelets come back.
+    // If the new config crashes the kubelet, the responding pods are the old ones and the new
+    // manifests are untested. Releasing the lock would let the other machines write the same
+    // manifests, and all would start them together when their kubelets recover.
     if seen.maintenance_lock.purpose.restarts() && kubelet_is_away(look) {
-        return keeps("kubelet does not run, and has not heard of what is new");
+        return keeps("the kubelet is not running, so it has not picked up the changed manifest");
     }
     Verdict::act(vec![Action::ReleaseLock { seen: seen.clone() }])
 }
 
-/// One that ends again and again runs for moments: its node's silence tells, after 40 s.
+/// Whether the kubelet is down. A kubelet in a crash loop is briefly active, so this also checks
+/// the node's heartbeat, which is missed after 40 s.
 fn kubelet_is_away(look: &Look<'_>) -> bool {
     let unit = look.desired.kubelet.as_ref();
     let seen = unit.and_then(|unit| look.observed.host.units.get(unit.name)?.seen());

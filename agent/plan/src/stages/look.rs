@@ -1,4 +1,4 @@
-//! What every stage is given, and what of it several ask for.
+//! The input that every stage receives, and file helpers that several stages share.
 
 use std::time::Duration;
 
@@ -7,27 +7,30 @@ use crate::desired::Desired;
 use crate::files::RenderedFile;
 use crate::observed::Observed;
 
-/// What every stage is given.
+/// The input of every stage in one reconcile pass: the desired state, the observed state and the
+/// current time.
 pub(crate) struct Look<'a> {
     pub desired: &'a Desired,
     pub observed: &'a Observed,
-    /// Unix seconds.
+    /// The current time, in Unix seconds.
     pub now: i64,
 }
 
 impl Look<'_> {
-    /// How long ago that was; nothing where the clock was set back to before it.
+    /// Returns the time since `then`, in Unix seconds. Returns zero if the clock was set back to
+    /// before `then`.
     pub(crate) fn since(&self, then: i64) -> Duration {
         Duration::from_secs(u64::try_from(self.now - then).unwrap_or(0))
     }
 
-    /// Whether that was less than so long ago. A clock that was set back to before it does not make it last.
+    /// Whether less than `wait` has passed since `then`. Returns `false` if the clock was set back
+    /// to before `then`, so that a clock change cannot prolong a wait.
     pub(crate) fn within(&self, wait: Duration, then: i64) -> bool {
         then <= self.now && self.since(then) < wait
     }
 }
 
-/// Writes for those files that are not as desired.
+/// Returns a write action for each file whose content or mode differs from the desired state.
 pub(crate) fn writes<'a>(
     observed: &Observed,
     files: impl IntoIterator<Item = &'a RenderedFile>,
@@ -40,7 +43,8 @@ pub(crate) fn writes<'a>(
         .collect()
 }
 
-/// Removals of what an earlier document had in this folder.
+/// Returns a remove action for each file under `directory` that an earlier config wrote and the
+/// active config does not have.
 pub(crate) fn removals(look: &Look<'_>, place: &str) -> Vec<Action> {
     let there = look.observed.host.files.iter();
     let there = there.filter(|(path, seen)| path.starts_with(place) && seen.seen().is_some());

@@ -1,5 +1,5 @@
-//! One control plane at a time: what takes etcd or an API server of this machine away from the others
-//! has its turn first. `lock_release` gives it back.
+//! Acquires the maintenance lock, which lets only one control plane at a time take its etcd member
+//! or API server out of service. `lock_release` releases the lock.
 
 use super::etcd_address::begun;
 use super::look::Look;
@@ -8,19 +8,20 @@ use crate::maintenance_lock::{FALTER, MaintenanceLock, Purpose, Stand, stand};
 use crate::membership::Member;
 use crate::verdict::Verdict;
 
-/// Whether others share etcd, and it answered a moment ago: then it may do so in the next, and say whose turn
-/// it is.
+/// Whether etcd is shared with other machines and stopped responding only moments ago. It may soon
+/// respond again and report who holds the lock.
 pub(super) fn quorum_just_lost(look: &Look<'_>) -> bool {
     look.observed.etcd.quorum_recently_lost && look.desired.has_company()
 }
 
-/// What is to be done right before something that needs this machine's turn. Without it: what is to be
-/// done, or said, instead.
+/// Returns the actions to run just before a step that needs the maintenance lock. If this machine
+/// does not hold the lock, the error is the verdict to return instead.
 ///
-/// A turn that is this machine's is made to last once more, so that what follows never happens under one
-/// that was lost since it was looked at. Who can ask nobody has nobody to ask: without an answer of
-/// etcd, whose own API server has none either, nothing is taken from anybody. One look without an answer does
-/// not say that: the others may only be electing, and what is new here be what broke another machine.
+/// A lock that this machine holds is renewed, so the step never runs under a lock that was lost
+/// since it was observed. If etcd is down, no lock is needed: this machine's API server is down
+/// too, so the step disrupts nothing. One failed observation does not prove that etcd is down,
+/// though. The members may be electing a leader, and the pending change may be the one that broke
+/// another machine.
 pub(super) fn before(
     look: &Look<'_>,
     purpose: Purpose,
@@ -40,7 +41,7 @@ pub(super) fn before(
     let over = match stand(members, own.id, &observed.etcd.maintenance_lock) {
         Stand::NotNeeded => return Ok(Vec::new()),
         _ if observed.orders.going_down && !for_that => {
-            return Err(Verdict::wait(format!("{waits}: this machine goes down")));
+            return Err(Verdict::wait(format!("{waits}: this machine is about to reboot or shut down")));
         }
         Stand::Held(maintenance_lock) => {
             let why = format!("{waits}: {}", maintenance_lock.held());
@@ -70,12 +71,12 @@ pub(super) fn before(
     if ours {
         Ok(vec![take])
     } else {
-        // Another may be quicker: the next look knows.
+        // Another machine may acquire the lock first. The next reconcile pass sees the result.
         Err(Verdict::act(vec![take]))
     }
 }
 
-/// This machine's member, by the members' list, and the list.
+/// Returns etcd's member list and this machine's member in it.
 pub(super) fn own<'a>(look: &Look<'a>) -> Option<(&'a [Member], &'a Member)> {
     let members = look.observed.etcd.members.seen()?;
     Some((members, begun(look, members)?))

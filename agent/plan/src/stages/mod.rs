@@ -1,4 +1,5 @@
-//! The stages, their order and what each needs: the one place that says so.
+//! Defines the reconciler's stages, their order and their dependencies, and plans all stages for
+//! one reconcile pass.
 
 mod backup;
 mod bootstrap_subnets;
@@ -39,16 +40,17 @@ pub use stage::Stage;
 
 type Rule = fn(&Look<'_>) -> Verdict;
 
-// Two rules ask other rules rather than what became of their stages: kubelet's whether a person has to decide about etcd
-// first, and the lock's whether etcd and the API server are well. A stage that is held for something else, as a refused
-// sysctl, must not keep the lock from the others.
+// Two planners call other planners directly instead of depending on their stages. The kubelet's
+// planner checks whether etcd needs an operator's decision, and the lock's planner checks whether
+// etcd and the API server are healthy. A stage that is held for an unrelated reason, such as a
+// rejected sysctl, must not keep the lock from other machines.
 //
-// Manifests are written before kubelet starts, so that its first look finds
-// them; whether the pods then run is the `api` stage's business. A stage is held
-// only where acting without its need would be wrong or useless.
+// Manifests are written before the kubelet starts, so that it finds them at once; the `api` stage
+// checks that the pods run. A stage depends on another only if acting without it would be wrong or
+// useless.
 const TABLE: [(Stage, &[Stage], Rule); 21] = [
     (Stage::Host, &[], host::plan),
-    // After the host: its rules name the subnets of the node's address.
+    // Depends on `host`, because the firewall rules contain the subnets of the node's address.
     (Stage::Firewall, &[Stage::Host], firewall::plan),
     (Stage::Certs, &[Stage::Host], certs::plan),
     (Stage::Runtime, &[Stage::Host], units::runtime),
@@ -65,35 +67,37 @@ const TABLE: [(Stage, &[Stage], Rule); 21] = [
         &[Stage::ControlPlane, Stage::Kubelet],
         cluster::api,
     ),
-    // Clients of the API server that end when none answers: started beside it they would take
-    // the processor that it starts with, end, and come back after kubelet's pauses.
+    // The controllers exit if no API server responds. Started together with it, they would compete
+    // for CPU, exit, and then wait for the kubelet's restart backoff.
     (Stage::Controllers, &[Stage::Api], pods::controllers),
-    // A node can be read and written some time before the API server calls itself ready.
+    // The Node object can be read and written some time before the API server reports ready.
     (Stage::Node, &[Stage::Kubelet], node::mark),
     (Stage::Network, &[Stage::Kubelet], node::network),
-    // After the network: these objects let others join, and until one can, this node is alone.
+    // Depends on `network`, because these objects let other nodes join, and this node's network
+    // must be set up while it is still alone.
     (
         Stage::Cluster,
         &[Stage::Api, Stage::Network],
         cluster::objects,
     ),
     (Stage::Ready, &[Stage::Node, Stage::Network], node::ready),
-    // After Ready, which needs none: a peer that cannot be reached is no fault of this node.
+    // `ready` does not depend on routes, because an unreachable peer is not this node's failure.
     (Stage::Routes, &[Stage::Network], routes::plan),
-    // Another machine's business, helped with where its own agent is away.
+    // Maintains other machines' etcd members, in case their agents are down.
     (Stage::Members, &[Stage::Etcd], etcd::others),
-    // Other machines' business too.
+    // Also acts on behalf of other machines.
     (Stage::Serving, &[Stage::Api], serving::plan),
-    // It asks by itself for what it needs, where there is a turn to end.
+    // Has no dependencies: the planner runs its own checks when there is a lock to release.
     (Stage::MaintenanceLock, &[], lock_release::plan),
-    // It needs an etcd that answers, and sees for itself whether one does.
+    // Needs a responding etcd, which the planner checks directly.
     (Stage::Backup, &[], backup::plan),
     (Stage::Space, &[], etcd_size::plan),
-    // A machine on which nothing works has to restart all the same.
+    // Has no dependencies, because a machine must be able to reboot even if nothing else works.
     (Stage::Order, &[], order::plan),
 ];
 
-/// One verdict per stage. Pure and total: the same look gives the same plan.
+/// Plans one reconcile pass and returns a verdict for each stage. The function is pure and total:
+/// the same inputs always give the same plan.
 pub fn plan(desired: &Desired, observed: &Observed, now: i64) -> Plan {
     let look = Look {
         desired,
@@ -116,7 +120,7 @@ pub fn plan(desired: &Desired, observed: &Observed, now: i64) -> Plan {
     Plan { stages }
 }
 
-/// What one stage has to say, whatever it needs.
+/// Returns the verdict of a single stage, ignoring the stage's dependencies.
 pub fn verdict(stage: Stage, desired: &Desired, observed: &Observed, now: i64) -> Option<Verdict> {
     let look = Look {
         desired,
@@ -127,7 +131,8 @@ pub fn verdict(stage: Stage, desired: &Desired, observed: &Observed, now: i64) -
     row.map(|(_, _, rule)| rule(&look))
 }
 
-/// What a stage needs, for `status` and the plan checker.
+/// Returns the stages that must be settled before `stage` runs. `status` and the plan checker use
+/// this.
 pub fn needs(stage: Stage) -> &'static [Stage] {
     TABLE
         .iter()

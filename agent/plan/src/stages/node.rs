@@ -1,4 +1,5 @@
-//! This machine's node, and the pod network that depends on it.
+//! The `node`, `network` and `ready` stages, which manage this machine's Node object and its
+//! built-in pod network.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use crate::observed::{NodeSeen, Observed, Probe};
 use crate::render::{self, ASKS_ROLE, FROM_CONFIG, FromConfig, NO_ROLE, NodeChange};
 use crate::verdict::Verdict;
 
-/// For how many seconds what is new has to stay up until it is in effect: kubelet hears of a manifest within 20, and
-/// what ends at once has been started three times more 70 after that.
+/// How long changed components must stay up before the change counts as applied. The kubelet
+/// notices a manifest within 20 s, and restarts a crashing pod three times in the next 70 s.
 const STABLE: Duration = Duration::from_secs(90);
 
 pub(super) fn mark(look: &Look<'_>) -> Verdict {
@@ -39,14 +40,16 @@ pub(super) fn mark(look: &Look<'_>) -> Verdict {
             key: (*key).to_owned(),
         });
     }
-    // Only what this machine did itself, once it is not on its way down any more: a person's cordon stays.
+    // Uncordon only if the agent set the cordon and the machine is no longer about to reboot. An
+    // operator's cordon stays.
     if node.cordoned_here && !look.observed.orders.going_down {
         actions.push(Action::UncordonNode { name });
     }
     Verdict::act(actions)
 }
 
-/// What the config says, and what an earlier one said and this one does not.
+/// Returns the changes to the Node's labels, annotations and taints: adds those in the config, and
+/// removes those that only an earlier config had.
 fn change(desired: &Desired, node: &NodeSeen) -> NodeChange {
     let before = FromConfig::read(&node.annotations);
     let marks = |wanted: &[(String, String)], there: &BTreeMap<String, String>, had: &[String]| {
@@ -64,11 +67,12 @@ fn change(desired: &Desired, node: &NodeSeen) -> NodeChange {
     let mut had = before.annotations;
     had.push(FROM_CONFIG.to_owned());
     let mut annotations = marks(&desired.node.annotations, &node.annotations, &had);
-    // It may not take its role's label away itself.
+    // A node may not remove its own role label, so it asks a control plane to do that.
     if let Some(role @ None) = annotations.get_mut(ASKS_ROLE) {
         *role = Some(NO_ROLE.to_owned());
     }
-    // A worker's kubelet registers it with its taints, and no node may change its own later.
+    // A worker's kubelet sets its taints at registration, and a node may not change its own taints
+    // later.
     let taints = if desired.role.is_control_plane() {
         desired.node.taints.as_slice()
     } else {
@@ -103,17 +107,18 @@ pub(super) fn network(look: &Look<'_>) -> Verdict {
         .filter(|given| given.0 == look.desired.hostname);
     let cidrs = own.map_or(&node.pod_cidrs, |(_, cidrs)| cidrs);
     if !cidrs.is_empty() {
-        // The file first: kubelet looks at the network once more when it sees its subnet, and
-        // calls the node Ready then, or a period later.
+        // Write the CNI file first. The kubelet rechecks the network when it sees its subnet, and
+        // otherwise reports Ready a whole period later.
         let mut actions = write_network(look.observed, &look.desired.bridge(cidrs));
         let assign = |(name, cidrs)| Action::AssignPodCidrs { name, cidrs };
         actions.extend(given.into_iter().map(assign));
         return Verdict::act(actions);
     }
-    Verdict::wait("the controller manager has not given this node a pod subnet yet")
+    Verdict::wait("the controller manager has not assigned a pod subnet to this node yet")
 }
 
-/// Writes the built-in network's file if it is out of date, and keeps the plugins that add-ons have appended.
+/// Writes the built-in network's CNI file if it is out of date, and keeps any plugins that add-ons
+/// have appended.
 fn write_network(observed: &Observed, own: &RenderedFile) -> Vec<Action> {
     let current = observed.host.pod_network.as_ref();
     match current.and_then(|current| render::with_chained_plugins(own, current)) {
@@ -123,8 +128,9 @@ fn write_network(observed: &Observed, own: &RenderedFile) -> Vec<Action> {
     }
 }
 
-/// The built-in network's file of an earlier document: containerd would go on using it, by its name before others.
-/// Whoever brings a network now may have a file of that name, which is theirs.
+/// Removes the built-in network's CNI file after the config has disabled that network. containerd
+/// would keep using the file, because its name sorts first. A file of the same name with other
+/// content belongs to the new network add-on and is kept.
 fn left_network(look: &Look<'_>) -> Vec<Action> {
     let Some(node) = look.observed.kube.node.seen() else {
         return Vec::new();
@@ -141,20 +147,20 @@ pub(super) fn ready(look: &Look<'_>) -> Verdict {
         return Verdict::Settled;
     }
     match registered(look) {
-        // What answers may be of before, and so may the node's word: a kubelet that ends at once with what is new
-        // is missed after 40 s only.
+        // The Ready status may predate the change: a kubelet that crashes on new settings is
+        // noticed only after 40 s.
         Ok(node) if node.ready => {
             if look.within(STABLE, look.observed.kube.renewed) {
-                Verdict::wait("what is new has just been started")
+                Verdict::wait("waiting for the restarted components to stay up")
             } else {
                 Verdict::Settled
             }
         }
-        // The built-in one comes by itself.
+        // Only an add-on network needs the operator's action; the built-in network is set up
+        // automatically.
         Ok(node) if look.desired.cni(&[]).is_none() && node.lacks_network() => Verdict::blocked(
-            "the node is not Ready: it has no pod network yet",
-            "install one with kubectl, as its makers say: cluster.networkAddon leaves it to you; kubectl get pods -A \
-             tells of one that is installed and does not start",
+            "the node is not Ready: no pod network is installed yet",
+            "install a CNI add-on with kubectl, because cluster.networkAddon leaves that to you; if one is installed but does not start, check kubectl get pods -A",
         ),
         Ok(node) => Verdict::wait(format!("the node is not Ready: {}", node.ready_message)),
         Err(verdict) => verdict,
@@ -166,12 +172,12 @@ fn registered<'a>(look: &'a Look<'_>) -> Result<&'a NodeSeen, Verdict> {
         look.desired.api_server.is_some() && look.observed.kube.api_server.seen().is_none();
     match &look.observed.kube.node {
         Probe::Seen(node) => Ok(node),
-        Probe::Absent => Err(Verdict::wait("kubelet has not registered the node yet")),
-        // One reason, said once: the stage of the API server gives the details.
+        Probe::Absent => Err(Verdict::wait("the kubelet has not registered the node yet")),
+        // Avoid repeating the error: the `api` stage reports the details.
         Probe::Unreadable(_) if starting => {
-            Err(Verdict::wait("the local API server does not answer yet"))
+            Err(Verdict::wait("the local API server is not responding yet"))
         }
-        Probe::Unreadable(why) => Err(Verdict::wait(format!("cannot read the node: {why}"))),
+        Probe::Unreadable(why) => Err(Verdict::wait(format!("cannot read this machine's Node object: {why}"))),
     }
 }
 

@@ -1,6 +1,9 @@
-//! The way down, for a reboot, a shutdown, an upgrade and a reset alike: virtual IP, pods, controllers, API server, the rest.
-//! systemd would end all of it at the same moment, and an API server that serves on until the load balancers have left it would do
-//! so without its etcd.
+//! The `order` stage, which takes the machine out of service for a reboot, shutdown, upgrade or
+//! reset. It releases the virtual IP, drains the pods, stops the controllers, stops the API server,
+//! and then stops the rest.
+//!
+//! systemd would stop all of these at once. The API server would then run without etcd while it
+//! waits for load balancers to stop using it.
 
 use std::time::Duration;
 
@@ -15,13 +18,15 @@ use crate::membership::removal_refused;
 use crate::observed::{Drain, OpenOrder, Probe, Retire};
 use crate::verdict::Verdict;
 
-/// How long a forced order is left to the call that gave it, whose answer has to leave first.
+/// How long a forced operation is left to the API call that requested it, so that the response is
+/// sent before the machine goes down.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// How long a refusal may last: longer than an election, and shorter than the minute after which a silent etcd is not asked.
+/// How long a safety check may block an operation before the operation is cancelled. This is longer
+/// than an etcd election, and shorter than the minute after which an unresponsive etcd is ignored.
 const REFUSED: Duration = Duration::from_secs(45);
 
-/// How long a step may fail or wait.
+/// How long one step may keep failing or waiting before the operation is cancelled.
 const STUCK: Duration = Duration::from_secs(900);
 
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
@@ -37,7 +42,7 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     };
     match steps.map_or_else(|instead| instead, Verdict::act) {
         Verdict::Blocked { reason, .. } if open.idle >= STUCK => call_off(open, reason),
-        _ if open.idle >= STUCK => call_off(open, "its next step fails again and again".to_owned()),
+        _ if open.idle >= STUCK => call_off(open, "the operation's next step keeps failing".to_owned()),
         verdict => verdict,
     }
 }
@@ -52,7 +57,8 @@ fn next(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     };
     let Some(drain) = &open.drain else {
         let mut actions = guarded(look, open)?;
-        // Where no other could take it, it stays while there is an API server behind it.
+        // Release the virtual IP only if another control plane can take it. Otherwise keep it as
+        // long as the local API server runs.
         if desired.control_planes.len() > 1 && desired.virtual_ip.is_some() {
             actions.push(Action::ReleaseVirtualIp { order: order() });
         }
@@ -65,7 +71,7 @@ fn next(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     if open.order.budget_seconds > 0 && !drain.held.is_empty() {
         return Err(call_off(open, drain.held.join("; ")));
     }
-    // Others may have gone down since the last step.
+    // Check again, because other machines may have gone down since the last step.
     let mut actions = guarded(look, open)?;
     let stop = |pods, files: &[RenderedFile]| Action::StopPods {
         order: order(),
@@ -82,15 +88,16 @@ fn next(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     Ok(actions)
 }
 
-/// What has to precede a step that takes something from the others, or what is done in its place.
+/// Runs the etcd safety checks before a disruptive step, and returns the lock actions that must
+/// precede the step. If the step may not run yet, the error is the verdict to return instead.
 fn guarded(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     let (etcd, order) = (&look.observed.etcd, &open.order);
     let was_member = etcd.data != Probe::Absent || etcd.membership != Probe::Absent;
-    // Its cluster may begin at any moment, and others join it.
+    // The cluster may be bootstrapped here at any moment, and other machines may then join it.
     if order.verb.leaves() && !was_member && look.observed.orders.bootstrap_ordered {
         return Err(call_off(
             open,
-            "this machine was ordered to bootstrap".to_owned(),
+            "this machine has a pending bootstrap request".to_owned(),
         ));
     }
     if order.verb.leaves()
@@ -100,9 +107,9 @@ fn guarded(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     {
         let name = &look.desired.hostname;
         return Err(Verdict::blocked(
-            "cannot leave etcd: no member with a vote answers",
+            "cannot leave etcd: no voting member is responding",
             format!(
-                "machinectl cancel -n {name}; if the cluster is gone: machinectl reset --force -n {name}"
+                "cancel the reset with machinectl cancel -n {name}; if the cluster no longer exists: machinectl reset --force -n {name}"
             ),
         ));
     }
@@ -110,13 +117,13 @@ fn guarded(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     if let Some((members, own)) = maintenance_lock::own(look) {
         wanted = purpose(wanted, own.id, etcd.maintenance_lock.seen());
         refused = match order.verb.leaves() {
-            // One that only has its name may be another machine.
+            // A member that matches only by name may belong to another machine.
             true if etcd.data != Probe::Absent && leave(look, order).is_none() => Some(format!(
-                "cannot tell whether etcd's member {} is this machine's: it has another address",
+                "cannot confirm that etcd member {} belongs to this machine: the member has a different address",
                 own.shown()
             )),
             true => removal_refused(members, own.id),
-            // Its member is away already.
+            // The local member is already down.
             false if etcd.data == Probe::Absent && !own.answers() => return Ok(Vec::new()),
             false => may_be_missed(own.id, members, &etcd.maintenance_lock)
                 .err()
@@ -125,7 +132,7 @@ fn guarded(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     }
     let first = match refused {
         Some(why) => Err(Verdict::wait(why)),
-        None => maintenance_lock::before(look, wanted, Some(&order.id), "cannot go down"),
+        None => maintenance_lock::before(look, wanted, Some(&order.id), "cannot take the machine out of service"),
     };
     first.map_err(|instead| match instead {
         Verdict::Blocked { reason, .. } if open.idle >= REFUSED => call_off(open, reason),
@@ -133,7 +140,8 @@ fn guarded(look: &Look<'_>, open: &OpenOrder) -> Result<Vec<Action>, Verdict> {
     })
 }
 
-/// Takes this machine's member out, where that is ordered and it is listed.
+/// Returns the action that removes this machine's etcd member, if the operation requires that and
+/// the member is still listed.
 fn leave(look: &Look<'_>, order: &MachineOrder) -> Option<Action> {
     let members = look
         .observed

@@ -1,5 +1,6 @@
-//! Static pods. A manifest is written when it should be there and never taken
-//! away because something does not answer. Before the machine goes down the stage `order` does that.
+//! The `control-plane` and `controllers` stages, which write the static pod manifests. A manifest
+//! is never removed because a component does not respond. The `order` stage removes the manifests
+//! before a reboot or shutdown.
 
 use super::look::{Look, writes};
 use super::{bootstrap_subnets, maintenance_lock};
@@ -11,10 +12,10 @@ use crate::observed::{OpenOrder, Probe};
 use crate::render::{MANIFESTS, anew};
 use crate::verdict::Verdict;
 
-pub(super) const GOES_DOWN: &str = "this machine goes down";
+pub(super) const GOES_DOWN: &str = "this machine is about to reboot or shut down";
 
-/// A changed manifest restarts the API server, which the others then have to do without: in this
-/// machine's turn. One that certainly is not there cannot be taken from anybody.
+/// Writes the API server's manifest. A changed manifest restarts the API server, which requires the
+/// maintenance lock. No lock is needed if the API server is certainly not running.
 pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
     if ends(look) {
@@ -33,15 +34,15 @@ pub(super) fn control_plane(look: &Look<'_>) -> Verdict {
     {
         return Verdict::blocked(
             format!(
-                "kube-apiserver v1.{own} is not started: the cluster has Kubernetes v1.{cluster}"
+                "refusing to start kube-apiserver v1.{own}: the cluster runs Kubernetes v1.{cluster}"
             ),
-            format!("name v1.{cluster} in cluster.kubernetesVersion, and apply the config"),
+            format!("set cluster.kubernetesVersion to v1.{cluster} and apply the config"),
         );
     }
     if writes.is_empty() || !there || observed.kube.api_server == Probe::Absent {
         return Verdict::act(writes);
     }
-    let waits = "the API server is not restarted with what is new";
+    let waits = "cannot restart the API server with its new settings yet";
     match maintenance_lock::before(look, Purpose::RestartApiServer, None, waits) {
         Ok(first) => Verdict::act([first, writes].concat()),
         Err(verdict) => verdict,
@@ -61,9 +62,9 @@ pub(super) fn controllers(look: &Look<'_>) -> Verdict {
     }
 }
 
-/// Controller manager and scheduler read their kubeconfig when they start, and never again. So one that is made
-/// anew, for its certificate is old or leads elsewhere, is another pod. Where it cannot be seen now nothing is
-/// restarted for it.
+/// Adds the serial number of the component's client certificate to its manifest, so that a new
+/// kubeconfig restarts the pod. The controller manager and scheduler read their kubeconfig only at
+/// startup. Returns `None` if the certificate cannot be read, so that nothing restarts.
 fn with_its_certificate(look: &Look<'_>, manifest: &RenderedFile) -> Option<RenderedFile> {
     let name = manifest.path.strip_prefix(MANIFESTS)?;
     let name = name.trim_start_matches("/kube-").replace(".yaml", ".conf");
@@ -71,13 +72,14 @@ fn with_its_certificate(look: &Look<'_>, manifest: &RenderedFile) -> Option<Rend
     Some(anew(manifest, &seen.facts.serial))
 }
 
-/// Whether the stage `order` takes them away in this look, or has done so.
+/// Whether the `order` stage removes the manifests in this reconcile pass or has already removed
+/// them.
 fn ends(look: &Look<'_>) -> bool {
     let open = look.observed.orders.machine.as_ref();
     open.is_some_and(OpenOrder::drained)
 }
 
-/// What takes those away that may be there.
+/// Returns a remove action for each of these manifests that may exist.
 pub(super) fn removals<'a>(
     look: &Look<'_>,
     files: impl IntoIterator<Item = &'a RenderedFile>,

@@ -1,4 +1,5 @@
-//! Ways to the pods of other nodes, for the built-in network; and none to services that nobody keeps any more.
+//! The `routes` stage. It maintains the built-in network's routes to other nodes' pods, and removes
+//! the rules that a disabled kube-proxy left behind.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,9 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     }
 }
 
-/// The rules of a kube-proxy that was turned off: they go with its pod nowhere but here. Seen and not noted, so that
-/// one that came back for a while leaves none either.
+/// Removes the rules of a kube-proxy that was disabled, which deleting its pod does not do. The
+/// decision is based on observed rules rather than a stored flag, so it also covers a kube-proxy
+/// that came back for a while.
 fn cleanup(look: &Look<'_>) -> Option<Action> {
     let left = !look.desired.has_proxy() && look.observed.kube.proxy_left == ProxyLeft::Rules;
     left.then(|| Action::RestartUnit {
@@ -33,8 +35,8 @@ fn to_pods(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
     let (Probe::Seen(have), Probe::Seen(wanted)) = (&observed.host.routes, wanted(look)) else {
         return match (&observed.host.routes, &observed.kube.peers) {
-            (Probe::Unreadable(why), _) => Verdict::wait(format!("cannot read the routes: {why}")),
-            (_, Probe::Unreadable(why)) => Verdict::wait(format!("cannot read the nodes: {why}")),
+            (Probe::Unreadable(why), _) => Verdict::wait(format!("cannot read the kernel's routing table: {why}")),
+            (_, Probe::Unreadable(why)) => Verdict::wait(format!("cannot list the cluster's nodes: {why}")),
             _ => Verdict::Settled,
         };
     };
@@ -42,7 +44,8 @@ fn to_pods(look: &Look<'_>) -> Verdict {
     let add: Vec<_> = wanted.difference(&have).cloned().collect();
     let remove: Vec<_> = have
         .difference(&wanted)
-        // One that points elsewhere now is replaced, so that there is always one.
+        // A route with a new next hop is replaced rather than removed, so the destination is always
+        // reachable.
         .filter(|old| !wanted.iter().any(|new| new.to == old.to))
         .cloned()
         .collect();
@@ -52,7 +55,8 @@ fn to_pods(look: &Look<'_>) -> Verdict {
     Verdict::act(vec![Action::SetRoutes { add, remove }])
 }
 
-// A list of nodes that cannot be read takes no route away.
+// Returns the desired routes to other nodes' pod subnets. If the node list cannot be read, the
+// result is unreadable too, so that no route is removed.
 fn wanted(look: &Look<'_>) -> Probe<BTreeSet<Route>> {
     if look.desired.cni(&[]).is_none() {
         return Probe::Seen(BTreeSet::new());
@@ -65,7 +69,8 @@ fn wanted(look: &Look<'_>) -> Probe<BTreeSet<Route>> {
     let mut routes = BTreeSet::new();
     for peer in peers.iter().filter(|p| p.name != look.desired.hostname) {
         for to in &peer.pod_cidrs {
-            // A node registers itself with what it likes: it may draw pods' traffic only.
+            // A node can register with any subnet. Accept only subnets in the pod range, so that it
+            // cannot attract other traffic.
             let ours = look
                 .desired
                 .pod_subnets()

@@ -1,4 +1,5 @@
-//! What kubelets of the cluster may not do for themselves: approve what they serve with, and name a worker's role.
+//! The `serving` stage, in which a control plane does what kubelets may not do themselves: approve
+//! their serving certificates and set a worker's role label.
 
 use std::time::Duration;
 
@@ -11,18 +12,20 @@ use crate::render::{NO_ROLE, NodeChange};
 use crate::serving::KnownCluster;
 use crate::verdict::Verdict;
 
-/// As many are approved in one look. The next one is at once.
+/// The maximum number of approvals, and of role labels, in one reconcile pass. The next pass
+/// follows immediately.
 const AT_ONCE: usize = 16;
 
-/// So many things are said of what one node asks for, until none of it is left.
+/// The maximum number of distinct rejection reasons reported for one requester, until it has no
+/// pending requests left.
 const MOST_TOLD: usize = 8;
 
-/// A kubelet asks before its node is known, or known by a new address: that is no news for so many
-/// seconds.
+/// How long a rejection that may be temporary goes unreported. A kubelet can send its request
+/// before its Node, or the Node's new address, is visible.
 const UNKNOWN_NODE_GRACE: Duration = Duration::from_secs(60);
 
-/// What is right is approved, by whichever control plane sees it first. What is not stays as it is, for
-/// people to decide on: it is no fault of this machine, and nothing of it waits for that.
+/// Approves valid kubelet serving CSRs; any control plane may do so. Invalid CSRs stay pending for
+/// an operator to decide, and never block this stage.
 pub(super) fn plan(look: &Look<'_>) -> Verdict {
     let observed = look.observed;
     let Probe::Seen(peers) = &observed.kube.peers else {
@@ -36,7 +39,8 @@ pub(super) fn plan(look: &Look<'_>) -> Verdict {
     Verdict::act(actions)
 }
 
-/// Labels that workers ask for. What could draw pods to a machine is not among them: that it is a worker is so.
+/// Sets or removes the worker role label that each worker requests. Only this label is granted,
+/// because other labels could attract pods to the machine.
 fn roles(peers: &[PeerSeen]) -> impl Iterator<Item = Action> {
     let asked = |peer: &PeerSeen| {
         let asked = peer.asks_role.clone().filter(|_| !peer.control_plane)?;
@@ -57,7 +61,7 @@ fn certificates(look: &Look<'_>, peers: &[PeerSeen]) -> Vec<Action> {
     let Probe::Seen(requests) = &observed.kube.serving else {
         return Vec::new();
     };
-    // Of a node that cannot be read nothing is known: it may be the one that asks.
+    // This machine's own Node is unreadable, and it may be the requester.
     if matches!(observed.kube.node, Probe::Unreadable(_)) {
         return Vec::new();
     }

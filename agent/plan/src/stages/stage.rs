@@ -1,58 +1,59 @@
-//! The stages' names.
+//! The list of the reconciler's stages and their names.
 
 use serde::Serialize;
 
-/// A stage's name, in the order of work.
+/// A stage of the reconciler, which manages one aspect of the machine. The variants are in planning
+/// order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
-    /// Hostname, sysctls, modules, links, time.
+    /// Applies the host name, sysctls, kernel modules, network links and time servers.
     Host,
-    /// Whom the machine lets in.
+    /// Loads the host firewall's rules.
     Firewall,
-    /// Authorities and leaves.
+    /// Writes the CA files and issues leaf certificates.
     Certs,
-    /// containerd.
+    /// Configures and runs containerd.
     Runtime,
-    /// This node's load balancer, and the virtual IP.
+    /// Runs this node's API load balancer and the virtual IP.
     Endpoint,
-    /// This machine's member of etcd.
+    /// Bootstraps, joins and runs this machine's etcd member.
     Etcd,
-    /// The API server's.
+    /// Writes the API server's static pod manifest.
     ControlPlane,
-    /// kubelet.
+    /// Configures and runs the kubelet.
     Kubelet,
-    /// The local API server answers.
+    /// Waits until the local API server is ready.
     Api,
-    /// The controller manager's and the scheduler's.
+    /// Writes the static pod manifests of the controller manager and the scheduler.
     Controllers,
-    /// This machine's node: labels and taints.
+    /// Sets the labels, annotations and taints of this machine's Node object.
     Node,
-    /// The built-in network.
+    /// Configures the built-in pod network.
     Network,
-    /// Objects that every cluster has.
+    /// Applies the built-in Kubernetes objects and add-ons.
     Cluster,
-    /// The node is Ready.
+    /// Waits until the node is Ready.
     Ready,
-    /// Ways to other nodes' pods.
+    /// Maintains the routes to other nodes' pod subnets.
     Routes,
-    /// Other machines' members of etcd, and who of all leads.
+    /// Promotes other machines' etcd learners and moves etcd's leadership.
     Members,
-    /// What kubelets may not do for themselves: approve what they serve with, and name a worker's role.
+    /// Approves kubelets' serving certificates and sets workers' role labels.
     Serving,
-    /// The end of this machine's turn to be away.
+    /// Releases the maintenance lock when this machine no longer needs it.
     #[serde(rename = "Turn")]
     MaintenanceLock,
-    /// Copies of etcd's data.
+    /// Starts scheduled etcd backups.
     Backup,
-    /// Room in etcd's database.
+    /// Defragments etcd's database to reclaim space.
     Space,
-    /// The open reboot, shutdown, upgrade or reset.
+    /// Carries out a pending reboot, shutdown, upgrade or reset.
     Order,
 }
 
 impl Stage {
-    /// The word used in status and events.
+    /// Returns the stage's name in status output and events.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Host => "host",

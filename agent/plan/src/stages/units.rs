@@ -1,4 +1,5 @@
-//! Supervised units: restarted only when what they read has changed.
+//! Plans the systemd units that the agent supervises. A unit is restarted only when its input files
+//! have changed.
 
 use super::look::{Look, removals, writes};
 use crate::action::Action;
@@ -11,12 +12,13 @@ pub(super) fn runtime(look: &Look<'_>) -> Verdict {
     unit.map_or(Verdict::Settled, |unit| supervise(look, unit, &unit.inputs))
 }
 
-/// A unit that is restarted to take what is new.
+/// Keeps a unit running, and restarts it when its inputs change.
 pub(super) fn restarted(look: &Look<'_>, unit: &Unit) -> Verdict {
     supervise(look, unit, &unit.inputs)
 }
 
-/// Whether it runs or will by itself; also where nobody can tell.
+/// Whether the unit is running or systemd is about to start it. Also returns `true` if the unit's
+/// state cannot be read.
 pub(super) fn runs(look: &Look<'_>, name: &str) -> bool {
     match look.observed.host.units.get(name) {
         Some(Probe::Seen(seen)) => matches!(
@@ -28,7 +30,7 @@ pub(super) fn runs(look: &Look<'_>, name: &str) -> bool {
     }
 }
 
-/// A unit that takes what is new while it goes on.
+/// Keeps a unit running, and reloads it instead of restarting it when its inputs change.
 pub(super) fn reloaded(look: &Look<'_>, unit: &Unit) -> Verdict {
     let seen = look
         .observed
@@ -48,8 +50,8 @@ pub(super) fn reloaded(look: &Look<'_>, unit: &Unit) -> Verdict {
     Verdict::act(actions.into_iter().map(gentle).collect())
 }
 
-/// Whether the unit was started with its present inputs in this boot. One that has none and never had
-/// any is as it should be.
+/// Whether the unit was started with its current inputs in this boot. A unit that has no files and
+/// was never started also counts as up to date.
 pub(super) fn applied(look: &Look<'_>, unit: &Unit) -> bool {
     let seen = look
         .observed
@@ -66,20 +68,20 @@ pub(super) fn started_with(look: &Look<'_>, name: &str, inputs: &str) -> bool {
     seen.and_then(|u| u.inputs.as_deref()) == Some(inputs)
 }
 
-/// What is waited for where the manager does not tell of a unit.
+/// Returns the message for a unit whose state cannot be read from systemd.
 pub(super) fn silent(unit: &Unit, why: &str) -> String {
-    format!("cannot ask systemd about {}: {why}", unit.name)
+    format!("cannot get the state of {} from systemd: {why}", unit.name)
 }
 
-/// What brings a unit to run with its files and these inputs.
+/// Plans the actions that write a unit's files and keep it running with these inputs.
 pub(super) fn supervise(look: &Look<'_>, unit: &Unit, inputs: &str) -> Verdict {
     let seen = match look.observed.host.units.get(unit.name) {
         Some(Probe::Seen(seen)) => seen,
         Some(Probe::Unreadable(why)) => return Verdict::wait(silent(unit, why)),
         Some(Probe::Absent) | None => {
             return Verdict::blocked(
-                format!("systemd knows no unit {}", unit.name),
-                "the image lacks it: boot a complete image",
+                format!("systemd unit {} does not exist", unit.name),
+                "the OS image is missing this unit: boot a complete image",
             );
         }
     };
@@ -93,10 +95,10 @@ pub(super) fn supervise(look: &Look<'_>, unit: &Unit, inputs: &str) -> Verdict {
     }
     match (seen.active_state.as_str(), seen.sub_state.as_str()) {
         ("active", _) => Verdict::Settled,
-        // systemd itself is about to start it again; a start of ours would only
-        // cut its pause short.
+        // systemd is about to start the unit again. Starting it here would only shorten the restart
+        // delay.
         ("activating" | "deactivating" | "reloading", sub) => Verdict::wait(format!(
-            "{} is {sub}{}",
+            "systemd unit {} is in state {sub}{}",
             unit.name,
             match seen.restarts {
                 0 => String::new(),

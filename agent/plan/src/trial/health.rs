@@ -6,19 +6,19 @@ use std::time::Duration;
 use super::Works;
 use crate::judge::{Evidence, Terms, Verdict};
 
-/// The name of the agent's gRPC port in [`Works::healthy`].
+/// The name of the health check for the agent's gRPC port in [`HealthSnapshot::healthy`].
 pub const MACHINE_API: &str = "machine API";
-/// The name of kubelet's `/healthz` in [`Works::healthy`].
+/// The name of the health check for the kubelet's `/healthz` in [`HealthSnapshot::healthy`].
 pub const KUBELET: &str = "kubelet";
-/// The name of the local etcd member in [`Works::serves`] and [`Works::healthy`].
+/// The name of the local etcd member in [`HealthSnapshot::serves`] and [`HealthSnapshot::healthy`].
 pub const ETCD: &str = "etcd";
-/// The name of the local API server in [`Works::serves`] and [`Works::healthy`].
+/// The name of the local API server in [`HealthSnapshot::serves`] and [`HealthSnapshot::healthy`].
 pub const API_SERVER: &str = "kube-apiserver";
 
 /// The result of one round of health checks.
 #[derive(Debug, Clone, Default)]
 pub struct HealthSample {
-    /// What is running and healthy.
+    /// The units, servers and peers that are working in this sample.
     pub works: Works,
     /// How often systemd has restarted each unit.
     pub restarts: BTreeMap<String, u32>,
@@ -26,28 +26,31 @@ pub struct HealthSample {
     pub etcd_lacks_quorum: bool,
 }
 
-/// The state of a trial after a sample.
+/// The state of a trial boot after a health sample was evaluated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TrialStep {
-    /// The trial continues, for this reason.
+    /// The trial boot continues, for this reason.
     Waiting(String),
-    /// The trial has ended.
+    /// The trial boot has ended with this result.
     Done(Verdict),
 }
 
-/// Keeps a boot only after an unbroken window of healthy samples.
+/// Evaluates the health samples of a trial boot. The boot passes only after an unbroken period of
+/// healthy samples.
 #[derive(Debug)]
 pub struct HealthCheck {
     terms: Terms,
     before: Works,
     healthy_since: Option<Duration>,
-    /// The last time that other machines were to blame. The time limit for failures starts again then.
+    /// The last time that a failure could be attributed to other machines. The time limit for
+    /// failures restarts from then.
     last_excused: Duration,
     restarts: BTreeMap<String, u32>,
 }
 
 impl HealthCheck {
-    /// `before` is the machine's state before the reboot. Only what worked then is required.
+    /// Creates the check. `before` is the machine's health before the reboot; only what worked then
+    /// is required.
     pub fn new(terms: Terms, before: Works) -> Self {
         Self {
             terms,
@@ -58,7 +61,7 @@ impl HealthCheck {
         }
     }
 
-    /// Evaluates a sample that was taken `now` after the start of the trial.
+    /// Evaluates a health sample. `now` is the time since the start of the trial boot.
     pub fn observe(&mut self, sample: &HealthSample, now: Duration) -> TrialStep {
         let evidence = self.evidence(sample);
         self.restarts.extend(sample.restarts.clone());
@@ -83,7 +86,7 @@ impl HealthCheck {
             }
             (None, Evidence::Works) => {
                 let window = self.terms.left(&Evidence::Works, Duration::ZERO).as_secs();
-                TrialStep::Waiting(format!("healthy, and has to stay healthy for {window} s"))
+                TrialStep::Waiting(format!("the machine is healthy and must stay healthy for {window} s"))
             }
         }
     }
@@ -95,7 +98,7 @@ impl HealthCheck {
         match sample.works.evidence(&self.before) {
             evidence if !units_run => evidence,
             _ if unhealthy.contains(MACHINE_API) => {
-                Evidence::Fails("the machine API does not answer".to_owned())
+                Evidence::Fails("the machine API is not responding".to_owned())
             }
             silence @ Evidence::Silence(_) => silence,
             _ if sample.etcd_lacks_quorum
@@ -109,14 +112,15 @@ impl HealthCheck {
                 .map(Evidence::Fails)
                 .unwrap_or_else(|| match (servers, unhealthy.first()) {
                     (Evidence::Works, Some(name)) => {
-                        Evidence::Fails(format!("{name} fails its health check"))
+                        Evidence::Fails(format!("{name} is failing its health check"))
                     }
                     (servers, _) => servers,
                 }),
         }
     }
 
-    /// A unit's failure is reported before a server's: kubelet starts etcd and the API server, so kubelet is the likely cause.
+    /// Returns the failure of a systemd unit, if any. It takes precedence over a failure of etcd or
+    /// the API server, because the kubelet starts those and is the likely cause.
     fn failure_of_units(
         &self,
         sample: &HealthSample,
@@ -127,10 +131,10 @@ impl HealthCheck {
         }
         unhealthy
             .contains(KUBELET)
-            .then(|| format!("{KUBELET} fails its health check"))
+            .then(|| format!("{KUBELET} is failing its health check"))
     }
 
-    /// The components that have to be healthy and are not.
+    /// Returns the components that are required to be healthy but are not.
     fn unhealthy(&self, now: &Works) -> BTreeSet<&str> {
         let before = &self.before;
         let mut required: BTreeSet<&str> = match &before.healthy {

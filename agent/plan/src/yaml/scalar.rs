@@ -1,11 +1,12 @@
-//! What one word of YAML is.
+//! Converts YAML scalars to JSON values according to YAML 1.1.
 
 use granit_parser::Tag;
 use serde_json::{Number, Value};
 
 use super::NotYaml;
 
-/// Quoted text is text; a plain word is what it looks like, unless a tag says otherwise.
+/// Converts a YAML scalar to a JSON value. An explicit tag determines the type. Otherwise quoted
+/// text is a string, and the type of plain text is inferred.
 pub(super) fn value(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Value, NotYaml> {
     let tag = tag.and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:"));
     match tag.as_deref() {
@@ -43,7 +44,7 @@ fn boolean(text: &str) -> Option<bool> {
     one_of(NO).then_some(false)
 }
 
-/// A leading zero makes it octal, as file modes are written.
+/// Parses a YAML 1.1 integer. A leading zero means octal, as in file modes.
 fn integer(text: &str) -> Option<Number> {
     let (negative, digits) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -58,7 +59,8 @@ fn integer(text: &str) -> Option<Number> {
         _ if digits.len() > 1 && digits.starts_with('0') => (8, &digits[1..]),
         _ => (10, digits),
     };
-    // Between digits, and after a prefix; and what is left must not have a sign of its own.
+    // Underscores are allowed only between digits and after a radix prefix, and a second sign is
+    // not allowed.
     let digits = match radix {
         10 => digits,
         _ => digits.strip_prefix('_').unwrap_or(digits),
@@ -75,7 +77,7 @@ fn integer(text: &str) -> Option<Number> {
     }
 }
 
-/// JSON has no infinity and nothing that is no number.
+/// Parses a YAML float. Infinity and NaN are errors, because JSON cannot represent them.
 fn float(text: &str) -> Result<Option<Number>, NotYaml> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     if [".inf", ".nan"]
@@ -84,7 +86,7 @@ fn float(text: &str) -> Result<Option<Number>, NotYaml> {
     {
         return Err(NotYaml);
     }
-    // Rust reads words too: `inf`, `nan`.
+    // Rust's parser also accepts `inf` and `nan`, which are strings in YAML.
     if !unsigned.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
         return Ok(None);
     }

@@ -1,4 +1,4 @@
-//! Reads a gate from its text.
+//! Parses the text of a rollout gate (`--wait-for`).
 
 use super::Gate;
 use super::predicate::Predicate;
@@ -7,9 +7,10 @@ const LONGEST: usize = 500;
 
 pub(super) fn gate(text: &str) -> Result<Gate, String> {
     if text.len() > LONGEST {
-        return Err(format!("it is longer than {LONGEST} bytes"));
+        return Err(format!("the gate is longer than {LONGEST} bytes"));
     }
-    // Older agents drop all quotes before they split the text, and their stored gates have to stay readable.
+    // Older agents remove all quotes before they split the text, and gates that they stored must
+    // still parse.
     let unquoted = text.replace(['\'', '"'], "");
     let plain: Vec<_> = unquoted.split_whitespace().map(str::to_owned).collect();
     let as_plain = || {
@@ -30,7 +31,8 @@ pub(super) fn gate(text: &str) -> Result<Gate, String> {
     }
 }
 
-/// Splits at blanks outside quotes, and drops all quotes. Returns `None` if a quote is not closed.
+/// Splits the text at whitespace outside quotes, and removes all quotes. Returns `None` if a quote
+/// is not closed.
 fn words(text: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
     for c in text.chars().chain([' ']) {
@@ -47,7 +49,7 @@ fn words(text: &str) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
-/// The parts of a gate, before they are validated.
+/// The arguments of a gate, before they are validated.
 #[derive(Default)]
 struct Parts<'a> {
     names: Vec<&'a str>,
@@ -69,7 +71,7 @@ fn parts(words: &[String]) -> Result<Parts<'_>, String> {
         let mut value = || {
             given
                 .or_else(|| words.next())
-                .ok_or_else(|| format!("{flag} lacks its value"))
+                .ok_or_else(|| format!("{flag} requires a value"))
         };
         let (place, value) = match flag {
             "-n" | "--namespace" => (&mut parts.namespace, value()?),
@@ -84,7 +86,7 @@ fn parts(words: &[String]) -> Result<Parts<'_>, String> {
             "-A" | "--all" | "--all-namespaces" => continue,
             _ if word.starts_with('-') => {
                 return Err(format!(
-                    "{word:?} is none of -n, -l, --field-selector, --for, --where and --none"
+                    "unknown gate option {word:?}; expected -n, -l, --field-selector, --for, --where or --none"
                 ));
             }
             _ if word.contains('=') => (&mut parts.test, word),
@@ -94,7 +96,7 @@ fn parts(words: &[String]) -> Result<Parts<'_>, String> {
             }
         };
         if place.replace(value).is_some() {
-            return Err(format!("{word:?} is given a second time"));
+            return Err(format!("{word:?} repeats a part of the gate that may be given only once"));
         }
     }
     Ok(parts)
@@ -105,7 +107,7 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
     let (kind, name) = match parts.names[..] {
         [kind] => (kind, None),
         [kind, name] => (kind, Some(name)),
-        _ => return Err("it takes one resource, and perhaps an object's name".to_owned()),
+        _ => return Err("a gate needs exactly one resource type, optionally followed by an object name".to_owned()),
     };
     let valid = |word: &&str| {
         word.starts_with(char::is_alphanumeric)
@@ -119,7 +121,7 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
         .chain(parts.namespace)
         .find(|word| !valid(word))
     {
-        return Err(format!("{word:?} is no name in Kubernetes"));
+        return Err(format!("{word:?} is not a valid Kubernetes name"));
     }
     let kind = kind.to_ascii_lowercase();
     let (resource, group) = kind
@@ -127,16 +129,17 @@ fn from_words(text: String, words: &[String]) -> Result<Gate, String> {
         .map_or((kind.as_str(), None), |(resource, group)| {
             (resource, Some(group))
         });
-    // The rollout's status shows what a gate found, to clients with the reader role too.
+    // The rollout's status shows the values that a gate reads, and clients with the reader role can
+    // see that status.
     if matches!(resource, "secret" | "secrets") {
-        return Err("it does not read Secrets".to_owned());
+        return Err("a gate cannot read Secrets".to_owned());
     }
     let (none, test) = match parts.test {
         Some("delete") => (true, None),
         Some("create") => (parts.none, None),
         Some(test) => (parts.none, Some(Predicate::parse(test)?)),
         None if parts.none => (true, None),
-        None => return Err("it does not say what has to hold".to_owned()),
+        None => return Err("the gate has no condition or field test".to_owned()),
     };
     let filter = parts.filter.map(Predicate::parse).transpose()?;
     Ok(Gate {

@@ -1,10 +1,12 @@
-//! The part of kubectl's JSONPath that selects a field: keys, list indexes and `[?(@.key==value)]`.
+//! Implements the subset of kubectl's JSONPath that gates use to select a field: keys, list indexes
+//! and `[?(@.key==value)]`.
 
 use std::fmt;
 
 use serde_json::Value;
 
-/// A path into an object. Quotes were removed from its text before it is parsed.
+/// A JSONPath to a field of a Kubernetes object. The caller removes quotes from the text before
+/// parsing it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FieldPath {
     text: String,
@@ -14,7 +16,7 @@ pub(super) struct FieldPath {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     Key(String),
-    /// A negative index counts from the end.
+    /// A list index. A negative index counts from the end.
     Index(isize),
     All,
     Filter {
@@ -33,12 +35,12 @@ impl FieldPath {
             .trim_start_matches('.');
         let text = format!(".{bare}");
         let steps = steps(&text).ok_or_else(|| {
-            format!("{text:?} is no field: a path has keys, indexes such as [0], and filters such as [?(@.type==\"Ready\")]")
+            format!("{text:?} is not a valid field path: a path consists of keys, indexes such as [0], and filters such as [?(@.type==\"Ready\")]")
         })?;
         Ok(Self { text, steps })
     }
 
-    /// Whether the path is more than plain keys.
+    /// Whether the path uses indexes, filters or escapes, which older agents cannot parse.
     pub(super) fn is_extended(&self) -> bool {
         self.text.contains(['[', '\\'])
     }

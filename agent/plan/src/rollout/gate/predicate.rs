@@ -1,18 +1,18 @@
-//! A gate's test of one object: a condition or a field, and the accepted values.
+//! The test that a gate applies to each object: a condition or a field, and the accepted values.
 
 use serde_json::Value;
 
 use super::path::{FieldPath, scalar};
 
-/// How many characters of a value are shown.
+/// The maximum number of characters of a field's value that a gate's status shows.
 const QUOTED: usize = 60;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Predicate {
     subject: Subject,
-    /// Whether the value has to be one of `values`, or none of them.
+    /// `true` if the field must have one of `values`; `false` if it must have none of them.
     equals: bool,
-    /// Separated by commas. `None` only requires the field to exist.
+    /// The comma-separated values to compare with. `None` only requires the field to exist.
     values: Option<String>,
 }
 
@@ -23,10 +23,10 @@ enum Subject {
     Field(FieldPath),
 }
 
-/// The result of a test.
+/// The result of testing one object against a gate's predicate.
 pub(super) struct Found {
     pub(super) passes: bool,
-    /// The field and its value, for a person.
+    /// A description of the tested field and its value, for status messages.
     pub(super) text: String,
 }
 
@@ -44,14 +44,14 @@ impl Predicate {
             None => (rest, Some("")),
         };
         if values.is_some_and(|values| values.split(',').any(str::is_empty)) {
-            return Err(format!("{text:?} lacks a value"));
+            return Err(format!("the test {text:?} has no value to compare with"));
         }
         let (left, equals) = left
             .strip_suffix('!')
             .map_or((left, true), |left| (left, false));
         let path = FieldPath::parse(left)?;
         if (condition.is_some() && path.is_extended()) || (values.is_none() && !equals) {
-            return Err(format!("{text:?} is no condition and no field test"));
+            return Err(format!("{text:?} is neither a condition test nor a field test"));
         }
         Ok(Self {
             subject: condition.map_or(Subject::Field(path), |_| {
@@ -66,7 +66,8 @@ impl Predicate {
         self.values.is_none() || matches!(&self.subject, Subject::Field(path) if path.is_extended())
     }
 
-    /// Finds a `!=` whose value is really an expression or a pattern. No object has that value, so every object would pass.
+    /// Returns an error message if the value after `!=` looks like an expression or a pattern. No
+    /// object has such a value, so every object would pass.
     pub(super) fn mistake(&self) -> Option<String> {
         let values = self.values.as_deref().filter(|_| !self.equals)?;
         let hint = if ["||", "&&", "==", "!="]
@@ -91,7 +92,7 @@ impl Predicate {
         ))
     }
 
-    /// Tests an object. The error continues a sentence that starts with the object's name.
+    /// Tests an object. The error text is meant to be appended to the object's name.
     pub(super) fn test(&self, object: &Value) -> Result<Found, String> {
         let (subject, found) = match &self.subject {
             Subject::Field(path) => (path.to_string(), path.select(object)),
@@ -111,8 +112,8 @@ impl Predicate {
             ([value], Some(accepted)) => (scalar(value), accepted),
             (_, Some(accepted)) => (None, accepted),
         };
-        let value = value.ok_or_else(|| format!(": {subject} is no single value"))?;
-        // The whole text counts too, for a value that contains a comma.
+        let value = value.ok_or_else(|| format!(": {subject} is not a single string, number or boolean"))?;
+        // Also compare with the unsplit text, in case the value itself contains a comma.
         let mut accepted = accepted.split(',').chain([accepted.as_str()]);
         let listed = accepted.any(|one| one.trim().eq_ignore_ascii_case(&value));
         let shown: String = value.chars().take(QUOTED).collect();
@@ -132,7 +133,8 @@ fn split_at_equals_sign(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// Returns a condition's status. As for `kubectl wait`, a status for an earlier generation of the object does not count.
+/// Returns the status of the object's condition of type `kind`. Like `kubectl wait`, rejects a
+/// status that refers to an earlier generation of the object.
 fn condition<'a>(object: &'a Value, kind: &str) -> Result<Option<&'a Value>, String> {
     let status = &object["status"];
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
@@ -149,7 +151,7 @@ fn condition<'a>(object: &'a Value, kind: &str) -> Result<Option<&'a Value>, Str
         .or(status["observedGeneration"].as_i64());
     match observed.zip(object["metadata"]["generation"].as_i64()) {
         Some((observed, current)) if observed < current => Err(format!(
-            ": condition {kind} is about generation {observed}, not {current}"
+            ": condition {kind} is out of date: it refers to generation {observed}, but the object is at generation {current}"
         )),
         _ => Ok(Some(&condition["status"]).filter(|status| !status.is_null())),
     }
