@@ -1,4 +1,4 @@
-//! What is asked of the kernel once, and the console.
+//! Reads the boot ID and the clocks from the kernel, and writes messages to the machine's consoles.
 
 use std::io::Write;
 use std::net::IpAddr;
@@ -8,29 +8,30 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::time::now_ms;
 
-/// The present moment, as far as the ledger cares.
+/// A point in time as the ledger records it: the boot ID, the time since boot and the wall clock.
 #[derive(Debug, Clone)]
 pub struct Now {
-    /// The kernel's boot id.
+    /// The random ID that the kernel assigned to this boot.
     pub boot_id: String,
-    /// CLOCK_BOOTTIME in milliseconds.
+    /// Milliseconds since boot (`CLOCK_BOOTTIME`).
     pub boottime_ms: u64,
-    /// Wall clock in milliseconds since the epoch; written down for people.
+    /// Wall clock time in milliseconds since the Unix epoch. It is stored only for display.
     pub wall_ms: i64,
 }
 
-/// The kernel's id of this boot.
+/// Returns the kernel's random ID for this boot, or an empty string if it cannot be read.
 pub fn boot_id() -> String {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.trim().to_owned()
 }
 
-/// systemd's id of this run of the agent, another one after each start; outside systemd the boot's.
+/// Returns systemd's invocation ID, which changes each time the agent starts. Falls back to the
+/// boot ID outside systemd.
 pub fn run_id() -> String {
     std::env::var("INVOCATION_ID").unwrap_or_else(|_| boot_id())
 }
 
-/// The present moment, for the ledger.
+/// Returns the clock function from which the ledger reads the current time.
 pub fn clock() -> impl Fn() -> Now + Send + Sync + 'static {
     let boot_id = boot_id();
     move || Now {
@@ -40,12 +41,13 @@ pub fn clock() -> impl Fn() -> Now + Send + Sync + 'static {
     }
 }
 
-/// How long this boot has lasted, in whole seconds.
+/// Returns the time since boot, rounded down to whole seconds.
 pub fn uptime() -> Duration {
     Duration::from_secs(boottime_ms() / 1000)
 }
 
-// A clock that cannot be read does not exist on Linux; 0 only ends tries early.
+// Reading this clock cannot fail on Linux. The fallback value 0 would only make a config in `try`
+// mode expire early.
 fn boottime_ms() -> u64 {
     let Ok(time) = clock_gettime(ClockId::CLOCK_BOOTTIME) else {
         return 0;
@@ -54,15 +56,15 @@ fn boottime_ms() -> u64 {
     seconds * 1000 + u64::try_from(time.tv_nsec() / 1_000_000).unwrap_or(0)
 }
 
-/// Writes lines for the person at the console: at each of them, since a server has a screen and a serial port, and nobody
-/// knows which one is looked at. Its absence is no error.
+/// Writes `text` to every active console, because a server can have both a screen and a serial port
+/// and either may be in use. Logs the text instead if no console can be written.
 pub fn console(text: &str) {
     let active = std::fs::read_to_string("/sys/class/tty/console/active").unwrap_or_default();
     let mut names: Vec<&str> = active.split_whitespace().collect();
-    // The last is the one that this leads to, whatever its kind.
+    // The last active console is the device behind `/dev/console`, so open it by that name.
     names.pop();
     names.push("console");
-    // Carriage returns: the console may be raw.
+    // Add carriage returns because the console may be in raw mode.
     let lines = text.replace('\n', "\r\n");
     let mut written = false;
     for name in names {
@@ -72,11 +74,12 @@ pub fn console(text: &str) {
         written |= opened.is_ok_and(|mut tty| write!(tty, "\r\n{lines}\r\n").is_ok());
     }
     if !written {
-        tracing::info!("no console: {text}");
+        tracing::info!("cannot write this message to any console: {text}");
     }
 }
 
-/// What the console says while there is no config, and by which command of `machinectl` the machine gets one.
+/// Returns the console banner for a machine that has no config yet. `command` is the `machinectl`
+/// subcommand that the banner tells the user to run.
 pub fn maintenance_banner(addresses: &[IpAddr], command: &str, code: Option<&str>) -> String {
     let at: Vec<_> = addresses
         .iter()

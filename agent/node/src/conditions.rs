@@ -1,72 +1,74 @@
-//! What is wrong, by words that people and programs match on.
+//! Conditions: the problems that a machine reports, each with a stable identifier that users and
+//! tools can match on.
 //!
-//! The words are a promise: docs/operations/conditions.md lists them all, with
-//! what each means and what to do, and a test compares the two.
+//! The identifiers are a public interface. docs/operations/conditions.md lists each one with its
+//! meaning and remedy, and a test checks that the page matches this list.
 
 use crate::host::journal::clipped;
 
-/// The longest text of a condition on the console, in characters.
+/// The maximum length of a condition's message on the console, in characters.
 const CONSOLE: usize = 300;
 
-/// Everything that can be wrong.
+/// The kinds of problem that a machine can report as a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// A file system has no room left, or hardly any.
+    /// A file system is full or nearly full.
     DiskFull,
-    /// A file system refuses writes: the kernel found it damaged.
+    /// A file system is read-only because the kernel found it damaged.
     DiskReadOnly,
-    /// Files of the ledger are there and cannot be used.
+    /// Files of the ledger exist but cannot be read or parsed.
     StateUnreadable,
-    /// The ledger cannot be written, for another reason than room.
+    /// The ledger cannot be written, for a reason other than a full disk.
     StateUnwritable,
-    /// The clock cannot be right.
+    /// The system clock shows a time that cannot be correct.
     ClockWrong,
-    /// A unit ends again and again.
+    /// A systemd unit exits repeatedly.
     UnitCrashLoop,
-    /// A static pod's container ends again and again.
+    /// A static pod's container exits repeatedly.
     PodCrashLoop,
-    /// The machine API cannot listen.
+    /// The machine API cannot listen on its port.
     PortInUse,
-    /// systemd cannot be asked.
+    /// The agent cannot reach systemd over D-Bus.
     BusAway,
-    /// etcd should serve here and does not.
+    /// The local etcd member should be serving but is not.
     EtcdDown,
-    /// etcd's database is full, or will be.
+    /// The etcd database has reached its quota or is close to it.
     EtcdFull,
-    /// etcd's disk is too slow for it.
+    /// The disk that holds etcd's data is too slow for etcd.
     EtcdSlow,
-    /// Nobody of the cluster answers at its endpoint.
+    /// No API server of the cluster responds at the control plane endpoint.
     EndpointSilent,
-    /// The document in force has no secrets.
+    /// The active config was applied without its secrets.
     SecretsMissing,
     /// Kubernetes Secrets are encrypted with a key that the config does not have.
     SecretsLocked,
-    /// Calls cannot be written down.
+    /// Machine API calls cannot be written to the audit log.
     AuditUnwritable,
     /// The firewall's rules could not be loaded.
     FirewallNotLoaded,
-    /// The config names another Kubernetes than this image's.
+    /// The config specifies a Kubernetes version that differs from the version in this image.
     KubernetesVersion,
-    /// A kernel parameter, a module or a rule for devices of the config is not in effect.
+    /// A kernel parameter, kernel module or udev rule from the config is not in effect.
     KernelRefused,
-    /// A disk of the config is not mounted.
+    /// A volume from the config is not mounted.
     VolumeMissing,
-    /// A program ends over its extra settings, and runs with others.
+    /// A component crashes with the extra settings from the config, so it runs with fallback
+    /// settings.
     SettingsRefused,
-    /// A copy of etcd's data was not taken, is no good, or was not sent.
+    /// An etcd backup could not be taken, failed verification, or could not be uploaded.
     BackupFailed,
-    /// Another version of this system did not prove itself.
+    /// A new OS version failed its health checks and was rolled back.
     UpgradeFailed,
     /// The last reset could not wipe a disk.
     DiskNotWiped,
     /// A pod writes to a host path that is lost at the next reboot.
     HostPathInMemory,
-    /// An action failed; it is tried again.
+    /// An action of a reconcile stage failed and will be retried.
     StageFailed,
 }
 
 impl Kind {
-    /// All of them.
+    /// Every kind of condition, for the test that checks the documentation.
     #[cfg(test)]
     pub const ALL: [Self; 26] = [
         Self::DiskFull,
@@ -97,7 +99,8 @@ impl Kind {
         Self::StageFailed,
     ];
 
-    /// The word. Never changed once released.
+    /// Returns the condition's stable identifier, such as `disk-full`. An identifier never changes
+    /// after it has been released.
     pub const fn word(self) -> &'static str {
         match self {
             Self::DiskFull => "disk-full",
@@ -129,55 +132,58 @@ impl Kind {
         }
     }
 
-    /// What to do, where the object does not make it plainer.
+    /// Returns the default remedy for this kind of condition. [`Condition::with_next_step`]
+    /// replaces it with a more specific one.
     pub const fn next_step(self) -> &'static str {
         match self {
             Self::DiskFull => {
-                "free space: delete the pods that fill it, or enlarge the disk; etcd's: machinectl etcd defrag"
+                "free up disk space: delete the pods that fill the disk, or enlarge it; for etcd's disk, run machinectl etcd defrag"
             }
-            Self::DiskReadOnly => "the disk is damaged: see machinectl dmesg, then replace it",
-            Self::StateUnreadable => "apply the config again; the damaged files are kept",
-            Self::StateUnwritable => "see machinectl dmesg: the state partition's disk may be bad",
+            Self::DiskReadOnly => "the disk is damaged: check machinectl dmesg, then replace the disk",
+            Self::StateUnreadable => "apply the config again; the damaged state files are not deleted",
+            Self::StateUnwritable => "see machinectl dmesg: the disk that holds the state partition may be failing",
             Self::ClockWrong => {
-                "set the hardware clock, or name time servers in machine.network.timeServers"
+                "set the hardware clock, or configure time servers in machine.network.timeServers"
             }
-            Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts it",
-            Self::PodCrashLoop => "see machinectl logs kubelet; a config change restarts it",
-            Self::PortInUse => "stop what listens there; it is tried again by itself",
+            Self::UnitCrashLoop => "see machinectl logs UNIT; a config change restarts the unit",
+            Self::PodCrashLoop => "see machinectl logs kubelet; a config change restarts the pod",
+            Self::PortInUse => "stop the process that uses the port; the agent retries automatically",
             Self::BusAway => {
-                "wait: it is tried again by itself; if it stays, turn the machine off and on"
+                "wait for the agent to reconnect to systemd; if the problem persists, power-cycle the machine"
             }
-            Self::EtcdDown => "see machinectl logs kubelet; its data is on /var/lib/etcd",
+            Self::EtcdDown => "see machinectl logs kubelet; etcd's data is in /var/lib/etcd",
             Self::EtcdFull => {
-                "delete what fills it, or give it more: quota-backend-bytes in cluster.etcd.extraArgs"
+                "delete the objects that fill etcd, or increase quota-backend-bytes in cluster.etcd.extraArgs"
             }
             Self::EtcdSlow => {
-                "give etcd a disk of its own: a volume at /var/lib/etcd in machine.volumes"
+                "give etcd a dedicated disk: add a volume at /var/lib/etcd to machine.volumes"
             }
             Self::EndpointSilent => {
-                "see what has that address; if the cluster moved, correct cluster.controlPlaneEndpoint of every machine"
+                "check which host has the endpoint's address; if the cluster moved, correct cluster.controlPlaneEndpoint on every machine"
             }
-            Self::SecretsMissing => "apply the config with its secrets",
+            Self::SecretsMissing => "apply the config again, together with its secrets",
             Self::SecretsLocked => {
-                "machinectl rotate encryption-key DIR --read-with secrets.yaml.oldN, of the time that etcd's data is from; then apply the configs"
+                "run machinectl rotate encryption-key DIR --read-with secrets.yaml.oldN, with the \
+                 secrets file that was in use when etcd's data was written; then apply the \
+                 configs"
             }
-            Self::AuditUnwritable => "calls that change something fail until it is gone",
+            Self::AuditUnwritable => "make the audit log writable; until then, API calls that change the machine fail",
             Self::FirewallNotLoaded => {
-                "the rules before it hold; see machinectl logs machined-firewall.service"
+                "the previous firewall rules remain active; see machinectl logs machined-firewall.service"
             }
             Self::KubernetesVersion => {
-                "write the image's version into cluster.kubernetesVersion, and apply the config"
+                "set cluster.kubernetesVersion to the image's Kubernetes version, and apply the config"
             }
             Self::KernelRefused => {
-                "all else is in effect; change what is named below machine, and apply the config"
+                "all other settings are in effect; correct the rejected setting in the config's machine section, and apply the config"
             }
             Self::VolumeMissing => {
-                "change machine.volumes or the disk; then machinectl services restart machined-volumes"
+                "correct machine.volumes or fix the disk; then run machinectl services restart machined-volumes"
             }
-            Self::SettingsRefused => "correct them, and apply the config: they are tried anew then",
-            Self::BackupFailed => "it is tried again; see machinectl logs machined-etcd-backup",
+            Self::SettingsRefused => "correct the component's extra settings and apply the config to try them again",
+            Self::BackupFailed => "the backup is retried automatically; see machinectl logs machined-etcd-backup",
             Self::UpgradeFailed => {
-                "the version before runs; see machinectl logs --boot=-1, and upgrade to another one"
+                "the previous OS version is running; see machinectl logs --boot=-1, and upgrade to a different version"
             }
             Self::DiskNotWiped => {
                 "the disk still has its data: reset again with --disk SERIAL, or erase it elsewhere"
@@ -185,46 +191,46 @@ impl Kind {
             Self::HostPathInMemory => {
                 "copy the data out, and move the host path below /var, /opt, /mnt, /srv or /home; or mount it read-only"
             }
-            Self::StageFailed => "it is tried again; see machinectl events",
+            Self::StageFailed => "the failed action is retried automatically; see machinectl events",
         }
     }
 }
 
-/// Who found it. Each source says all that it finds at once; what it no longer
-/// says is over.
+/// The part of the agent that reported a condition. Each source reports all of its conditions at
+/// once, so a condition that is missing from its latest report is resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// The daemon, before there is a loop.
+    /// The daemon's startup code, before the reconcile loop runs.
     Boot,
-    /// The machine API's socket.
+    /// The machine API's listening socket.
     Listener,
-    /// The machine API's look at a client's certificate.
+    /// The machine API's verification of a client certificate.
     Client,
-    /// The audit log.
+    /// The writer of the audit log.
     Audit,
-    /// The loop's last look.
+    /// The latest reconcile pass.
     Look,
 }
 
-/// Something that is wrong.
+/// A current problem on the machine, with the affected object and a suggested remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
-    /// Its word.
     pub kind: Kind,
-    /// Which unit, file system, …
+    /// The affected object, such as a unit or a file system.
     pub object: String,
-    /// What is seen.
+    /// A description of the observed problem.
     pub message: String,
-    /// What to do.
+    /// The remedy that is suggested to the user.
     pub next_step: String,
-    /// For what ended: the last lines it logged, oldest first.
+    /// The last log lines of the process that exited, oldest first. Empty for other conditions.
     pub log: Vec<String>,
-    /// Milliseconds since the epoch; set when it is put up.
+    /// When the condition was first reported, in milliseconds since the Unix epoch. The status
+    /// board sets this field.
     pub since_ms: i64,
 }
 
 impl Condition {
-    /// With the kind's usual next step.
+    /// Creates a condition with the default remedy for its kind.
     pub fn new(kind: Kind, object: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -236,18 +242,18 @@ impl Condition {
         }
     }
 
-    /// With a better next step.
+    /// Replaces the default remedy with a more specific one.
     pub fn next(self, step: impl Into<String>) -> Self {
         let next_step = step.into();
         Self { next_step, ..self }
     }
 
-    /// Whether it is the same thing that is wrong, however it reads now.
+    /// Whether both conditions have the same kind and object, even if their messages differ.
     pub fn same(&self, other: &Self) -> bool {
         self.kind == other.kind && self.object == other.object
     }
 
-    /// What the console says when it appears.
+    /// Returns the text that is printed on the console when the condition appears.
     pub fn appears(&self) -> String {
         let mut text = format!(
             "machined: {} {}: {}\nmachined:   next: {}",
@@ -262,9 +268,9 @@ impl Condition {
         text
     }
 
-    /// What the console says when it goes.
+    /// Returns the text that is printed on the console when the condition is resolved.
     pub fn goes(&self) -> String {
-        format!("machined: {} {} is over", self.kind.word(), self.object)
+        format!("machined: {} {} is resolved", self.kind.word(), self.object)
     }
 }
 

@@ -1,5 +1,7 @@
-//! Files that are there as a whole or not at all, also after a power cut. What the agent does to a disk
-//! is done here, step by step: so tests can end it, or take the power away, between any two.
+//! File operations that are atomic and survive a power cut.
+//!
+//! The agent's disk writes go through this module as individual steps, so that tests can simulate a
+//! crash or a power cut between any two steps.
 
 #[cfg(test)]
 pub(crate) mod steps;
@@ -16,8 +18,8 @@ macro_rules! step {
     };
 }
 
-/// Replaces a file: temporary file beside it with the mode from the first byte
-/// on, fsync, rename, fsync of the directory.
+/// Replaces a file atomically: writes a temporary file in the same directory, fsyncs it, renames it
+/// and fsyncs the directory. The temporary file has `mode` before any data is written.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let temporary = beside(path)?;
@@ -31,13 +33,14 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     written
 }
 
-/// Makes what was renamed or removed in a folder last over a power cut.
+/// Fsyncs a file or directory. Syncing a directory makes the renames and removals in it survive a
+/// power cut.
 pub fn sync(directory: &Path) -> io::Result<()> {
     step!(Sync(directory));
     File::open(directory)?.sync_all()
 }
 
-/// Makes everything below a folder last over a power cut.
+/// Fsyncs a directory and everything below it.
 pub fn sync_all(directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
@@ -50,19 +53,21 @@ pub fn sync_all(directory: &Path) -> io::Result<()> {
     sync(directory)
 }
 
-/// Renames. It lasts once its folders are synced.
+/// Renames a file or directory. The rename is durable only after both parent directories are
+/// synced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     step!(Rename(from, to));
     std::fs::rename(from, to)
 }
 
-/// Removes a file. It lasts once its folder is synced.
+/// Removes a file. The removal is durable only after the parent directory is synced.
 pub fn remove(path: &Path) -> io::Result<()> {
     step!(Remove(path));
     std::fs::remove_file(path)
 }
 
-/// Removes a folder with all that is in it. It lasts once the folder above is synced.
+/// Removes a directory and its contents. The removal is durable only after the parent directory is
+/// synced.
 pub fn remove_all(directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
@@ -76,15 +81,15 @@ pub fn remove_all(directory: &Path) -> io::Result<()> {
     std::fs::remove_dir(directory)
 }
 
-/// Makes a folder of exactly this mode, which lasts.
+/// Creates a directory with exactly `mode`, and syncs its parent.
 pub fn make_directory(directory: &Path, mode: u32) -> io::Result<()> {
     make(directory, mode)?;
-    // The umask may have taken bits away.
+    // The umask may have cleared some permission bits.
     std::fs::set_permissions(directory, Permissions::from_mode(mode))
 }
 
-/// Makes a folder and those above it where they are missing. They last: a file that is synced in a
-/// folder whose own name is lost is lost.
+/// Creates a directory and any missing parents, and syncs each new entry. Without that, a power cut
+/// could lose a synced file together with its directory.
 pub fn make_directories(directory: &Path) -> io::Result<()> {
     if directory.is_dir() {
         return Ok(());
@@ -103,7 +108,7 @@ fn make(directory: &Path, mode: u32) -> io::Result<()> {
     sync(above)
 }
 
-/// Points a symbolic link at a file, in one step.
+/// Creates or replaces a symbolic link atomically.
 pub fn link(path: &Path, target: &Path) -> io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let temporary = beside(path)?;
@@ -114,8 +119,8 @@ pub fn link(path: &Path, target: &Path) -> io::Result<()> {
     sync(directory)
 }
 
-// A fixed name: what a crash leaves behind is overwritten by the next try and
-// never piles up. There is one writer.
+// The name is fixed so that the next attempt overwrites a file left by a crash and such files never
+// accumulate. This is safe because there is only one writer.
 fn beside(path: &Path) -> io::Result<PathBuf> {
     let name = path.file_name().ok_or(ErrorKind::InvalidInput)?;
     let mut temporary = std::ffi::OsString::from(".");
@@ -132,8 +137,8 @@ fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         .create_new(true)
         .mode(mode)
         .open(path)?;
-    // The process' umask took bits away; it never gives any, so nobody could
-    // read what is not written yet.
+    // The umask may have cleared permission bits. It never adds any, so the file was never more
+    // accessible than `mode` allows.
     file.set_permissions(Permissions::from_mode(mode))?;
     step!(Write(path, bytes));
     file.write_all(bytes)?;

@@ -1,88 +1,79 @@
-//! Why an effect on the machine did not happen.
+//! The error type for actions that change the machine.
 
 use std::io::ErrorKind;
 
 use crate::ledger::LedgerError;
 
-/// Why an effect did not happen. Names the operation and the object.
+/// A failed action on the machine. The message names the operation and the object.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// A file could not be changed.
     #[error("cannot {operation} {path}: {source}")]
     File {
-        /// In words.
+        /// The verb phrase that follows "cannot" in the message.
         operation: &'static str,
-        /// Which.
         path: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// systemd refused or did not answer.
+    /// systemd rejected a request or did not respond.
     #[error("cannot {operation} {unit}: {why}")]
     Unit {
-        /// In words.
+        /// The verb phrase that follows "cannot" in the message.
         operation: &'static str,
-        /// Full name.
+        /// The unit's full name, including its suffix.
         unit: String,
-        /// Why.
         why: String,
     },
-    /// A leaf could not be made.
-    #[error("cannot issue {leaf}: {why}")]
+    /// A leaf certificate could not be issued.
+    #[error("cannot issue certificate {leaf}: {why}")]
     Leaf {
-        /// Its name.
+        /// The name of the certificate.
         leaf: String,
-        /// Why.
         why: String,
     },
-    /// The cluster's API refused or did not answer.
+    /// The Kubernetes API server rejected a request or did not respond.
     #[error("cannot {operation} {object}: {why}")]
     Kube {
-        /// In words.
+        /// The verb phrase that follows "cannot" in the message.
         operation: &'static str,
-        /// Kind and name.
+        /// The kind and name of the Kubernetes object.
         object: String,
-        /// Why.
         why: String,
     },
-    /// The API server refused an object, or did not answer.
+    /// The API server rejected an applied object or did not respond.
     #[error("cannot apply {object}: {why}")]
     Apply {
-        /// Kind and name.
+        /// The kind and name of the Kubernetes object.
         object: String,
         /// The API server's error.
         why: String,
     },
-    /// etcd's cluster refused or did not answer.
+    /// The etcd cluster rejected a request or did not respond.
     #[error("cannot {operation} {object}: {why}")]
     Etcd {
-        /// In words.
+        /// The verb phrase that follows "cannot" in the message.
         operation: &'static str,
-        /// Which member.
+        /// The target of the request, such as an etcd member.
         object: String,
-        /// Why.
         why: String,
     },
-    /// The kernel refused a route.
+    /// The kernel rejected a route.
     #[error("cannot set the route {object}: {why}")]
     Route {
-        /// Which.
+        /// A description of the route.
         object: String,
-        /// Why.
         why: String,
     },
-    /// The kernel keeps an interface.
+    /// The kernel did not remove a network interface.
     #[error("cannot remove the interface {name}: {why}")]
     Link {
-        /// Its name.
         name: String,
-        /// Why.
         why: String,
     },
-    /// It was planned for an order that is open no more.
-    #[error("the order was called off")]
+    /// The action was planned for an operation that has since been canceled.
+    #[error("the operation was canceled")]
     CalledOff,
-    /// An order could not be ended.
+    /// A machine operation, such as a reboot or a reset, could not be completed.
     #[error("{0}")]
     Order(String),
     /// The ledger could not be written.
@@ -110,7 +101,7 @@ impl NodeError {
     }
 }
 
-/// An error and its causes in one line.
+/// Formats an error and its causes as one line, separated by colons.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

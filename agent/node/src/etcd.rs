@@ -1,4 +1,5 @@
-//! This machine's etcd, asked where it serves its health without certificates.
+//! Access to etcd. This module queries the local member's health and metrics on its plain HTTP
+//! port, which needs no certificates. The submodules handle membership, data and backups.
 
 pub mod backup;
 pub mod cluster;
@@ -21,29 +22,31 @@ use machine_plan::render::ETCD_CLIENT_PORT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A copy of its data on its way: parts of a file, and how much is still to come.
+/// A streamed etcd snapshot. Each item is a chunk of the file and the number of bytes that remain.
 pub type Snapshot = BoxStream<'static, Result<(Vec<u8>, u64), String>>;
 
-/// Where a member serves this machine, whatever its address is.
+/// The loopback addresses on which the local etcd member can be reached, regardless of the node's
+/// IP address.
 pub const LOOPBACK: [std::net::IpAddr; 2] = [
     std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
     std::net::IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
 ];
 
-/// Its metrics port, on loopback only.
+/// The port of etcd's health and metrics endpoints. It listens on loopback only.
 const PORT: u16 = 2381;
 
-/// An answer that takes longer is none.
+/// How long to wait for a response or a connection.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// What is read of an answer.
+/// The maximum number of bytes that are read from a health response.
 const LENGTH: u64 = 4096;
 
-/// The same of its metrics, which are some 200 KB.
+/// The maximum number of bytes that are read from a metrics response, which is typically about 200
+/// KB.
 const METRICS: u64 = 4 << 20;
 
-/// Whether the member that should serve here is healthy. `Absent`: nobody
-/// listens, or none should.
+/// Checks the health of the local etcd member. Returns `Absent` if nothing listens on the port or
+/// if no member should run here.
 pub async fn health(desired: &Desired, node_ip: IpAddr) -> Probe<()> {
     if desired.etcd.start.is_none() {
         return Probe::Absent;
@@ -51,8 +54,8 @@ pub async fn health(desired: &Desired, node_ip: IpAddr) -> Probe<()> {
     ask(loopback(node_ip)).await
 }
 
-/// Whether any member of those on machines of their own can be reached: on a control plane that has not
-/// begun. What it says is its API server's to ask.
+/// Checks whether any of the dedicated etcd machines accepts a TCP connection. A control plane uses
+/// this check before it has bootstrapped; actual requests are left to its API server.
 pub async fn listens(members: &[IpAddr]) -> Probe<()> {
     let mut asked: FuturesUnordered<_> = members
         .iter()
@@ -70,7 +73,7 @@ pub async fn listens(members: &[IpAddr]) -> Probe<()> {
     any.unwrap_or(Probe::Absent)
 }
 
-/// Where it serves its health.
+/// Returns the address of the local member's health endpoint, in the address family of `node_ip`.
 pub fn loopback(node_ip: IpAddr) -> SocketAddr {
     let ip = match node_ip {
         IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -79,7 +82,7 @@ pub fn loopback(node_ip: IpAddr) -> SocketAddr {
     SocketAddr::new(ip, PORT)
 }
 
-/// One question.
+/// Sends one request to etcd's `/health` endpoint at `address`.
 pub async fn ask(address: SocketAddr) -> Probe<()> {
     http_check(address, "/health").await
 }
@@ -94,7 +97,8 @@ pub(crate) async fn http_check(address: SocketAddr, path: &str) -> Probe<()> {
     }
 }
 
-/// What it counts and measures itself, in Prometheus' words. Nothing where nobody listens.
+/// Fetches the local etcd member's metrics in Prometheus text format. Returns an empty string if
+/// nothing listens on the port.
 pub async fn metrics() -> Result<String, String> {
     let at = [
         IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -112,7 +116,8 @@ pub async fn metrics() -> Result<String, String> {
     }
 }
 
-/// The answer with its head, up to so many bytes, of the first of these addresses that takes a connection.
+/// Sends a GET request to the first address that accepts a connection. Returns up to `max_bytes` of
+/// the response, including its headers.
 async fn get(at: &[SocketAddr], path: &str, most: u64) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(at).await?;
     let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
@@ -123,7 +128,7 @@ async fn get(at: &[SocketAddr], path: &str, most: u64) -> std::io::Result<String
 }
 
 fn late() -> String {
-    format!("no answer within {} s", ANSWER.as_secs())
+    format!("no response within {} s", ANSWER.as_secs())
 }
 
 fn understood(answer: &str) -> Probe<()> {

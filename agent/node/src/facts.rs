@@ -1,4 +1,5 @@
-//! What the host says of itself: names and addresses.
+//! Collects the facts about the host that rendering needs, such as its addresses, nameservers and
+//! memory.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,7 +14,7 @@ use crate::host::cmdline;
 use crate::network::interfaces::{interfaces, mtu, nameservers, outward};
 use crate::network::stable_address;
 
-/// The kernel's hostname; empty if it is not text.
+/// Returns the kernel's hostname, or an empty string if it is not valid UTF-8.
 pub fn hostname() -> String {
     nix::unistd::gethostname()
         .ok()
@@ -30,14 +31,15 @@ pub fn set_hostname(name: &str) -> Result<(), NodeError> {
     })
 }
 
-/// Addresses of links that are up, loopback and link-local ones left out, and the one that control
-/// planes hold by turns; the node's own among them, or the unspecified address while there is none.
+/// Collects the host facts. The addresses are those of interfaces that are up, except loopback,
+/// link-local and virtual IP addresses. `node_ip` is one of them, or `0.0.0.0` while none is
+/// suitable.
 pub fn look(config: &MachineConfig) -> HostFacts {
     let borrowed = config.virtual_ip().map(|wish| wish.address);
     let ours = |ip: IpAddr| config.virtual_ips().all(|one| one != ip);
     let all = interfaces().filter(|(_, net)| ours(net.addr()));
     let mut all: Vec<(String, IpNet)> = all.collect();
-    // The node's address is that of the default route, unless the document says otherwise.
+    // Prefer an address on the interface with the default route, unless the config selects another.
     let outward = outward();
     let flags =
         stable_address::flags(&std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
@@ -64,7 +66,8 @@ pub fn look(config: &MachineConfig) -> HostFacts {
         .filter(|(name, _)| Some(name) == interface.as_ref());
     let subnets: BTreeSet<IpNet> = beside.map(|(_, net)| net.trunc()).collect();
     let shared_in = |net: &IpNet| borrowed.is_some_and(|ip| net.contains(&ip));
-    // The node's own first: the address may be in subnets of several.
+    // Prefer the node's own interface, because the virtual IP may be in the subnets of several
+    // interfaces.
     let mut others = all.iter().filter(|_| !subnets.iter().any(shared_in));
     let shared_interface = others.find(|(_, net)| shared_in(net));
     let shared_interface = shared_interface.map(|(name, _)| name.clone());
@@ -85,7 +88,7 @@ pub fn look(config: &MachineConfig) -> HostFacts {
     }
 }
 
-/// All of the machine's memory, in kB.
+/// Returns the machine's total memory in kB.
 pub fn memory() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));

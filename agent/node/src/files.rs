@@ -1,4 +1,5 @@
-//! Files: whole, durable, with their mode from the first byte.
+//! Inspects, writes and removes the files that the agent manages, and the per-boot notes in `/run`.
+//! Writes are atomic and durable, and a file has its mode before it has any content.
 
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -13,10 +14,11 @@ use machine_plan::render::{ETCD_DATA, HOSTS_MARKER};
 use super::NodeError;
 use crate::durable;
 
-/// etcd writes its log here once it is somebody; what else is in its directory may be there before.
+/// The directory of etcd's write-ahead log, which etcd creates once it has a member identity. Other
+/// files in its data directory can exist earlier.
 const ETCD_LOG: &str = "member/wal";
 
-/// Digest and mode of a file.
+/// Reads a file's digest and permission bits.
 pub fn look(path: &str) -> Probe<FileSeen> {
     let read = || -> std::io::Result<FileSeen> {
         let mode = std::fs::metadata(path)?.permissions().mode() & 0o7777;
@@ -28,13 +30,14 @@ pub fn look(path: &str) -> Probe<FileSeen> {
     probe(read())
 }
 
-/// Paths that are there, or may be, of a shape with at most one `*` in it, which stands for any name.
+/// Expands a path pattern with at most one `*`, which matches within one path component. The
+/// returned paths do not necessarily exist.
 pub fn of_shape(shape: &str) -> Vec<String> {
     let Some((before, after)) = shape.split_once('*') else {
         return vec![shape.to_owned()];
     };
     let (folder, first) = before.rsplit_once('/').unwrap_or_default();
-    // What is not there, or cannot be read, has nothing of ours.
+    // Treat a missing or unreadable directory as containing none of the agent's files.
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names
@@ -66,12 +69,14 @@ pub fn shared_text(path: &str) -> Option<Secret> {
     Some(Secret::new(text))
 }
 
-/// Whether etcd has begun here: whether it has a log.
+/// Checks whether an etcd member has ever started on this machine, by looking for its write-ahead
+/// log.
 pub fn has_etcd_member() -> Probe<()> {
     has_begun(Path::new(ETCD_DATA))
 }
 
-/// Of a place that nothing can be written to nobody can tell: the disk with the data may be missing.
+/// Checks an etcd data directory for a write-ahead log. An empty read-only directory is
+/// `Unreadable` and not `Absent`, because the disk with the data may be missing.
 pub fn has_begun(data: &Path) -> Probe<()> {
     let read_only = || {
         let facts = rustix::fs::statvfs(data);
@@ -79,14 +84,14 @@ pub fn has_begun(data: &Path) -> Probe<()> {
     };
     match has_log(&data.join(ETCD_LOG)) {
         Probe::Absent if read_only() => Probe::Unreadable(format!(
-            "{} is read-only, and empty: its disk may not be there",
+            "{} is empty and read-only: its disk may be missing",
             data.display()
         )),
         found => found,
     }
 }
 
-/// Whether there is a log in this folder.
+/// Checks whether a directory contains an etcd write-ahead log file.
 pub fn has_log(folder: &Path) -> Probe<()> {
     let is_log = |entry: std::fs::DirEntry| entry.path().extension().is_some_and(|e| e == "wal");
     let found = std::fs::read_dir(folder).and_then(|entries| {
@@ -100,7 +105,8 @@ pub fn has_log(folder: &Path) -> Probe<()> {
     probe(found)
 }
 
-/// Writes a file, making its directories (0755, but 0700 for manifests and keys).
+/// Writes a rendered file atomically and creates its directories with mode 0755. The immediate
+/// parent of a private file, such as a key or a manifest, gets 0700.
 pub fn write(file: &RenderedFile) -> Result<(), NodeError> {
     let path = Path::new(&file.path);
     let failed = |source| NodeError::File {
@@ -112,7 +118,7 @@ pub fn write(file: &RenderedFile) -> Result<(), NodeError> {
     durable::replace(path, file.content.expose().as_bytes(), file.mode).map_err(failed)
 }
 
-/// Removes a file; one that is not there is removed.
+/// Removes a file. Succeeds if the file does not exist.
 pub fn remove(path: &str) -> Result<(), NodeError> {
     match durable::remove(Path::new(path)) {
         Err(source) if source.kind() != ErrorKind::NotFound => Err(NodeError::File {
@@ -124,12 +130,14 @@ pub fn remove(path: &str) -> Result<(), NodeError> {
     }
 }
 
-/// A note of this boot, if it was taken.
+/// Reads a note, a small file in `/run` that records something done in this boot. Returns `None` if
+/// it was not written.
 pub fn note(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
-/// Takes a note. It lives on tmpfs: a new boot starts without any.
+/// Writes a note that records something done in this boot. Notes are on tmpfs, so each boot starts
+/// without any.
 pub fn set_note(path: &Path, text: &str) -> Result<(), NodeError> {
     let written =
         make_parent(path, 0o600).and_then(|()| durable::replace(path, text.as_bytes(), 0o600));
@@ -141,12 +149,12 @@ pub fn set_note(path: &Path, text: &str) -> Result<(), NodeError> {
     })
 }
 
-/// It was taken, and nobody can tell any more what it should say.
+/// Empties a note, so that it still exists but no longer matches any expected content.
 pub fn doubt_note(path: &Path) -> Result<(), NodeError> {
     set_note(path, "")
 }
 
-/// As if it had never been taken.
+/// Removes a note, as if it had never been written.
 pub fn forget_note(path: &Path) -> Result<(), NodeError> {
     remove(&path.display().to_string())
 }
@@ -154,7 +162,7 @@ pub fn forget_note(path: &Path) -> Result<(), NodeError> {
 pub(super) fn make_parent(path: &Path, file_mode: u32) -> std::io::Result<()> {
     let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let mode = if file_mode & 0o077 == 0 { 0o700 } else { 0o755 };
-    // Only the last one may be private: /etc/kubernetes is read by pods.
+    // Only the immediate parent may be private, because pods read `/etc/kubernetes`.
     if let Some(above) = directory.parent() {
         durable::make_directories(above)?;
     }

@@ -1,4 +1,5 @@
-//! The operating system: systemd, the journal, the running kernel, firmware and the programs that the agent calls.
+//! Adapters for the operating system: systemd, the journal, the running kernel, the firmware and
+//! external commands.
 
 pub mod clock;
 pub mod cmdline;
@@ -14,12 +15,12 @@ pub mod systemd;
 
 use std::path::Path;
 
-/// Whether there is a parameter at this path below `/proc/sys`.
+/// Whether the kernel has a sysctl at this path below `/proc/sys`.
 pub fn has_parameter(path: &str) -> bool {
     Path::new("/proc/sys").join(path).exists()
 }
 
-/// Whether a module is loaded. Of those that are part of the kernel itself some do not show.
+/// Whether a kernel module is loaded. Some built-in modules are not detected.
 pub fn has_module(name: &str) -> bool {
     let name = name.replace('-', "_");
     Path::new("/sys/module").join(name).exists()

@@ -1,4 +1,4 @@
-//! The cluster's API, as this machine may use it.
+//! Access to the Kubernetes API, kubelet and static pods, with this machine's credentials.
 
 pub mod access;
 mod applied;
@@ -46,28 +46,28 @@ pub use objects::{List, NodeObject, Pod};
 pub use resource::{collection, eviction_version};
 use watched::Watched;
 
-/// All nodes, in the API.
+/// The API path of the Node collection.
 pub const NODES: &str = "/api/v1/nodes";
 
-/// The same for who is content with what the API server's cache has: that is new enough, and costs
-/// etcd nothing.
+/// The API path that lists Nodes from the API server's cache. The cache is recent enough and puts
+/// no load on etcd.
 pub(crate) const ALL_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 
 const KUBELET: &str = "/etc/kubernetes/kubelet.conf";
 const KUBELET_CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
-/// As whom, and where, this machine asks.
+/// The kubeconfig and the API server that this machine uses for Kubernetes requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterAccess {
     kubeconfig: String,
-    /// Instead of the kubeconfig's server: a control plane asks its own API
-    /// server, whatever the cluster's endpoint does at the moment.
+    /// Overrides the kubeconfig's server, so that a control plane queries its own API server
+    /// regardless of the state of the cluster's endpoint.
     server: Option<SocketAddr>,
 }
 
 impl ClusterAccess {
-    /// A control plane's administrator, at the API server on this address; a
-    /// worker's kubelet, at the cluster's endpoint.
+    /// On a control plane, uses the admin credentials and the API server at `node_ip`. On a worker,
+    /// uses kubelet's credentials and the cluster's endpoint.
     pub fn new(config: &MachineConfig, node_ip: IpAddr) -> Self {
         if !config.role().is_control_plane() {
             return Self {
@@ -81,7 +81,8 @@ impl ClusterAccess {
         }
     }
 
-    /// A control plane's administrator, where the cluster's endpoint leads.
+    /// Uses a control plane's admin credentials at the cluster's endpoint instead of the local API
+    /// server.
     pub fn elsewhere(config: &MachineConfig) -> Self {
         Self {
             kubeconfig: render::cluster_admin_kubeconfig(*config.kubernetes_version()),
@@ -92,13 +93,14 @@ impl ClusterAccess {
 
 #[cfg(test)]
 impl ClusterAccess {
-    /// By any kubeconfig, anywhere.
+    /// Uses the given kubeconfig and server, for tests.
     pub(crate) const fn at(kubeconfig: String, server: Option<SocketAddr>) -> Self {
         Self { kubeconfig, server }
     }
 }
 
-/// One client, rebuilt when the kubeconfig's content or server changes.
+/// The agent's access to the Kubernetes API. It caches one client, which is rebuilt when the
+/// credentials or the server change.
 #[derive(Default)]
 pub struct Kube {
     client: Mutex<Option<(String, KubeClient)>>,
@@ -108,7 +110,7 @@ pub struct Kube {
 }
 
 impl Kube {
-    /// The local API server's readiness.
+    /// Checks the API server's `/readyz` endpoint. Returns `Absent` if nothing listens on its port.
     pub async fn ready(&self, access: &ClusterAccess) -> Probe<()> {
         let client = match self.client(access) {
             Ok(client) => client,
@@ -121,7 +123,7 @@ impl Kube {
         }
     }
 
-    /// This machine's node.
+    /// Fetches this machine's Node. Returns `Absent` if it is not registered.
     pub async fn node(&self, access: &ClusterAccess, name: &str) -> Probe<NodeSeen> {
         let client = match self.client(access) {
             Ok(client) => client,
@@ -140,13 +142,13 @@ impl Kube {
         }
     }
 
-    /// All nodes but this one.
+    /// Returns all Nodes except this machine's.
     pub async fn peers(&self, access: &ClusterAccess, this: &str) -> Probe<Arc<[PeerSeen]>> {
         let client = match self.client(access) {
             Ok(client) => client,
             Err(why) => return Probe::Unreadable(why),
         };
-        // The watch knows them; what is asked is only whether the API server still answers.
+        // The watch keeps the list current, so only check that the API server still responds.
         if let Some(others) = self.watched.others(this) {
             return match client.check("/version").await {
                 Ok(()) => Probe::Seen(others),
@@ -163,7 +165,7 @@ impl Kube {
         }
     }
 
-    /// Addresses of the other nodes that are control planes.
+    /// Returns the addresses of the other control plane Nodes.
     pub async fn control_planes(&self, access: &ClusterAccess, this: &str) -> Probe<Vec<IpAddr>> {
         let client = match self.client(access) {
             Ok(client) => client,
@@ -183,7 +185,8 @@ impl Kube {
         }
     }
 
-    /// Changes of any node that matter here, until the connection ends; the first is that it began.
+    /// Watches Nodes and yields an item for each relevant change, until the connection closes. The
+    /// first item signals that the watch has started.
     pub async fn changes(
         &self,
         access: &ClusterAccess,
@@ -195,7 +198,8 @@ impl Kube {
         let events = client.watch::<NodeObject>(NODES, nodes.version()).await;
         let events = events.map_err(|e| e.to_string())?;
         let nodes = nodes.items();
-        // Others report their health every few minutes; only ours is this machine's business.
+        // Other Nodes update their status every few minutes. Only this Node's readiness matters
+        // here.
         let is_ready = |node: &NodeObject| node.ready().is_some_and(|c| c.status == "True");
         let own = nodes.iter().find(|node| node.metadata.name == this);
         let mut ready = own.is_some_and(is_ready);
@@ -219,16 +223,17 @@ impl Kube {
         Ok(stream::once(std::future::ready(())).chain(news))
     }
 
-    /// A client with these rights; the same one while they last.
+    /// Returns a client for `access`. The client is reused until the credentials or the server
+    /// change.
     pub fn client(&self, access: &ClusterAccess) -> Result<KubeClient, String> {
         let path = &access.kubeconfig;
-        // A worker's kubeconfig only names the certificate, which the kubelet renews.
+        // A worker's kubeconfig only refers to the certificate file, which kubelet renews.
         let renewed = std::fs::read(KUBELET_CERTIFICATE).map(Zeroizing::new);
         let renewed = renewed.unwrap_or_default();
         if access.kubeconfig == KUBELET && renewed.is_empty() {
-            return Err("the kubelet has no certificate yet: it asks the cluster for one".into());
+            return Err("kubelet has not yet received its client certificate from the cluster".into());
         }
-        let text = std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"))?;
+        let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"))?;
         let text = Secret::new(text);
         let key = digest(
             [
@@ -246,7 +251,7 @@ impl Kube {
         let (host, port) = match access.server {
             Some(server) => (server.ip().to_string(), server.port()),
             None => connector::host_and_port(&read.server)
-                .ok_or_else(|| format!("{path}: its server is not https://HOST:PORT"))?,
+                .ok_or_else(|| format!("{path}: the server URL is not of the form https://HOST:PORT"))?,
         };
         let connector = Connector::new(host.as_str(), port, &read.authority, Some(&read.identity))
             .map_err(|why| format!("{path}: {why}"))?;
@@ -260,20 +265,20 @@ impl Kube {
     }
 }
 
-/// A node, in the API.
+/// Returns the API path of the named Node.
 pub fn node_path(name: &str) -> String {
     format!("{NODES}/{}", escaped(name))
 }
 
-// Of the readiness check's hooks only those that fail: the list is long, and who
-// waits wants to know for what.
+// Reduces a `/readyz` response to the checks that fail. The full list is long, and the user wants
+// to know what the API server is waiting for.
 fn failing(answer: &str) -> String {
     let hooks = answer.lines().filter_map(|line| line.strip_prefix("[-]"));
     let names: Vec<_> = hooks.filter_map(|hook| hook.split(' ').next()).collect();
     if names.is_empty() {
         crate::host::journal::clipped(answer, 300)
     } else {
-        format!("it waits for {}", names.join(", "))
+        format!("failing readiness checks: {}", names.join(", "))
     }
 }
 

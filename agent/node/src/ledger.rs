@@ -1,23 +1,24 @@
-//! The durable memory of the machine: accepted documents by generation, and
-//! one-shot orders.
+//! The machine's durable state: accepted configs by generation, and one-time operations.
 //!
-//! On disk, version 1 (frozen in `ledger/tests.rs`), under one directory:
-//! - `NNNNNNNNNN.generation`: a header line, a line of metadata, the document
-//!   exactly as accepted. Never changed once written.
-//! - `NNNNNNNNNN.confirmed`, `NNNNNNNNNN.reverted`: empty marks.
-//! - `NNNNNNNNNN.unproven`: who has to answer before it is kept, see [`witnesses`].
-//! - `bootstrap.order`: the one-shot order, see [`orders`].
-//! - `machine.order`: an open reset, which the agent's `Orders` keep here.
-//! - `control-planes`: where they are, see [`control_planes`].
-//! - `etcd.membership`: this machine's member of etcd, see [`membership`].
-//! - `extras`: which extra settings programs have run with, see [`extras`].
-//! - `minors`, `minors.copy`: the minors of Kubernetes and etcd that the machine keeps to, see [`image`].
-//! - `etcd.order`, `etcd-snapshot-SHA256`: the last order about it, and what came with it, see [`etcd`].
+//! Format version 1, which `ledger/tests.rs` freezes, has these files in one directory:
+//! - `NNNNNNNNNN.generation`: a header line, a line of metadata, and the config exactly as
+//!   accepted. It is never modified.
+//! - `NNNNNNNNNN.confirmed`, `NNNNNNNNNN.reverted`: empty marker files.
+//! - `NNNNNNNNNN.unproven`: the peers that must respond before the generation is kept; see
+//!   [`network_trial`].
+//! - `bootstrap.order`: the bootstrap operation; see [`bootstrap`].
+//! - `machine.order`: an open reset, which the agent's store of machine operations keeps here.
+//! - `control-planes`: the addresses of the control planes; see [`control_planes`].
+//! - `etcd.membership`: this machine's etcd membership; see [`membership`].
+//! - `extras`: the extra settings with which components have run; see [`extras`].
+//! - `minors`, `minors.copy`: the Kubernetes and etcd minor versions to which the machine is
+//!   pinned; see [`image`].
+//! - `etcd.order`, `etcd-snapshot-SHA256`: the last etcd operation and its snapshot; see [`etcd`].
 //!
-//! Every write is: temporary file, fsync, rename, fsync of the directory; only
-//! then is anything acknowledged. A power cut leaves either the old state or
-//! the new one. What is in force is *computed* from these files each time, so
-//! there is no pointer that could disagree with them.
+//! Every write goes to a temporary file, which is fsynced and renamed before the directory is
+//! fsynced. Only then is the change acknowledged, so a power cut leaves either the old state or the
+//! new one. The active generation is *computed* from these files each time, so there is no pointer
+//! that could disagree with them.
 
 mod control_planes;
 mod entry;
@@ -48,50 +49,49 @@ pub(crate) use image::pins;
 pub use orders::{BootstrapOrder, OrderState};
 pub use witnesses::Witnesses;
 
-/// Generations kept; the one in force and the last confirmed are kept beyond it.
+/// How many config generations are kept. The active and the last confirmed generation are kept even
+/// beyond this limit.
 const KEPT: usize = 64;
 
-/// What the ledger refuses or cannot do.
+/// A request that the ledger rejected, or a failed file operation.
 #[derive(Debug, thiserror::Error)]
 pub enum LedgerError {
-    /// A file operation failed; nothing was acknowledged.
+    /// A file operation failed, so the change was not acknowledged.
     #[error("ledger: cannot {operation} {}", path.display())]
     Io {
-        /// The operation, in words.
+        /// The verb that follows "cannot" in the message.
         operation: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// Somebody else wrote first.
-    #[error("the newest generation is {newest}, not {expected}: read it again, then repeat")]
+    /// Another client stored a config since the caller read it.
+    #[error("the newest config generation is {newest}, not {expected}: read the config again, then retry")]
     Stale {
-        /// What the caller expected.
+        /// The generation that the caller expected to be the newest.
         expected: u64,
-        /// What is there.
+        /// The generation that is actually the newest.
         newest: u64,
     },
-    /// No such generation, or not a readable one.
-    #[error("generation {0} is not in the ledger, or cannot be read")]
+    /// The generation does not exist or cannot be read.
+    #[error("config generation {0} is not in the ledger, or cannot be read")]
     Missing(u64),
-    /// Nothing is being tried.
-    #[error("no try is pending: there is nothing to confirm")]
+    /// No config in `try` mode is waiting for confirmation.
+    #[error("there is nothing to confirm: no config applied in try mode is pending")]
     NoTry,
-    /// Another generation is being tried.
-    #[error("generation {pending} is being tried, not {asked}")]
+    /// The generation that is waiting for confirmation is not the requested one.
+    #[error("the config waiting for confirmation is generation {pending}, not {asked}")]
     OtherTry {
-        /// The one that is.
+        /// The generation that is waiting for confirmation.
         pending: u64,
-        /// The one asked for.
+        /// The generation that the caller wanted to confirm.
         asked: u64,
     },
-    /// This machine has been a member already.
+    /// This machine has already bootstrapped a cluster.
     #[error(
-        "bootstrap was ordered before as {id} and the cluster was made; a second one would lose it"
+        "this machine already bootstrapped a cluster (operation {id}); bootstrapping again would destroy that cluster"
     )]
     Bootstrapped {
-        /// The finished order.
+        /// The ID of the completed bootstrap operation.
         id: String,
     },
 }
@@ -117,24 +117,25 @@ impl WriteFailure {
     }
 }
 
-/// A document on its way into the ledger.
+/// A validated config and its metadata, ready to be stored in the ledger as a new generation.
 pub struct Acceptance {
-    /// The stream exactly as received.
+    /// The config's YAML text, exactly as it was received.
     pub text: String,
-    /// What it says, already valid.
+    /// The parsed and validated form of `text`.
     pub bundle: Bundle,
-    /// The sender's wall clock, milliseconds since the epoch, where it told it.
+    /// The sender's wall clock time in milliseconds since the Unix epoch, if the sender provided
+    /// it.
     pub sent_ms: Option<i64>,
-    /// The sender's identity.
+    /// The identity of the client that sent the config.
     pub by: String,
-    /// When it takes force.
+    /// The apply mode, which determines when the config becomes active.
     pub mode: Mode,
-    /// Refused unless this is the newest generation's number.
+    /// If set, the config is rejected unless this is the number of the newest generation.
     pub expected: Option<u64>,
 }
 
 impl Acceptance {
-    /// To take force at once, whatever was before.
+    /// Creates a submission that takes effect immediately, regardless of the newest generation.
     pub fn new(text: String, bundle: Bundle, by: String) -> Self {
         Self {
             text,
@@ -147,14 +148,15 @@ impl Acceptance {
     }
 }
 
-/// See the module's text. Its methods do blocking file work, fsync included.
+/// The machine's durable store of config generations and operations. Its methods block on file I/O,
+/// including fsync.
 pub struct Ledger {
     directory: PathBuf,
     clock: Box<dyn Fn() -> Now + Send + Sync>,
-    /// What this system's image has, where it is known.
+    /// The Kubernetes and etcd versions in the running image, if known.
     image: Option<Image>,
     inner: Mutex<Inner>,
-    /// Why the last write failed.
+    /// The most recent write failure, until a write succeeds again.
     trouble: Mutex<Option<WriteFailure>>,
 }
 
@@ -163,13 +165,14 @@ struct Inner {
     unreadable: Vec<(u64, String)>,
     newest: u64,
     pins: Pins,
-    /// Whether their second file was left behind by a run that ended between the two.
+    /// Whether `minors.copy` differs from `minors`, because an earlier run stopped between the two
+    /// writes.
     copy_is_behind: bool,
 }
 
 impl Ledger {
-    /// Reads what is there; a file that cannot be read is named in
-    /// [`Ledger::unreadable`] and passed over, never deleted.
+    /// Opens the ledger in `directory`. A file that cannot be read is skipped and listed by
+    /// [`Ledger::unreadable_files`], but never deleted.
     pub fn open(
         directory: &Path,
         clock: impl Fn() -> Now + Send + Sync + 'static,
@@ -196,8 +199,8 @@ impl Ledger {
         })
     }
 
-    /// Why the ledger cannot be written, if a write failed and a trial write
-    /// fails still: room that is there again is noticed without a new document.
+    /// Returns why the ledger cannot be written, if an earlier write failed and a test write still
+    /// fails. The test write detects freed disk space without waiting for a new config.
     pub fn unwritable(&self) -> Option<WriteFailure> {
         let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         trouble.as_ref()?;
@@ -216,17 +219,17 @@ impl Ledger {
         result
     }
 
-    /// The generation in force now, if any.
+    /// Returns the active config generation, if there is one.
     pub fn current(&self) -> Option<Arc<Entry>> {
         force::current(&self.lock().entries, &(self.clock)()).cloned()
     }
 
-    /// What was in force before, oldest first.
+    /// Returns the generations that were active before the current one, oldest first.
     pub fn earlier(&self) -> Vec<Earlier> {
         force::earlier(&self.lock().entries, &(self.clock)())
     }
 
-    /// The readable entry with this number; 0 is the newest.
+    /// Returns the generation with this number, or the newest readable generation if `number` is 0.
     pub fn get(&self, number: u64) -> Result<Arc<Entry>, LedgerError> {
         let inner = self.lock();
         let found = match number {
@@ -236,7 +239,7 @@ impl Ledger {
         found.cloned().ok_or(LedgerError::Missing(number))
     }
 
-    /// All readable generations, oldest first, with their state now.
+    /// Lists all readable generations with their current state, oldest first.
     pub fn list(&self) -> Vec<(Generation, State)> {
         let (inner, now) = (self.lock(), (self.clock)());
         inner
@@ -246,8 +249,8 @@ impl Ledger {
             .collect()
     }
 
-    /// Files that are there and cannot be used, in words. Damage older than the
-    /// newest good generation concerns nobody any more.
+    /// Returns a message for each ledger file that cannot be read. Damaged generations that are
+    /// older than the newest readable one no longer matter and are omitted.
     pub fn unreadable(&self) -> Vec<String> {
         let inner = self.lock();
         let newest = inner.entries.last().map_or(0, |e| e.generation.number);
@@ -255,17 +258,19 @@ impl Ledger {
         damage.map(|(_, why)| why.clone()).collect()
     }
 
-    /// The highest number that a generation has, readable or not.
+    /// Returns the highest generation number, including those of unreadable generations.
     pub fn newest(&self) -> u64 {
         self.lock().newest
     }
 
-    /// Stores a document. Durable when it returns.
+    /// Stores a config as a new generation and returns its number. The config is durable when this
+    /// returns.
     pub fn accept(&self, acceptance: Acceptance) -> Result<u64, LedgerError> {
         self.accept_if(acceptance, Witnesses::default())
     }
 
-    /// The same for one that goes back by itself unless these are heard from (`proof.rs`).
+    /// Stores a config like [`Ledger::accept`], but with a network trial: the config is rolled back
+    /// automatically unless `peers` still respond.
     pub fn accept_if(&self, acceptance: Acceptance, heard: Witnesses) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
         if let Some(expected) = acceptance.expected.filter(|e| *e != inner.newest) {
@@ -278,9 +283,10 @@ impl Ledger {
         entry.run_on(self.image.as_ref(), &inner.pins);
         entry.unproven = Some(heard).filter(|heard| heard.any());
         if let Err(refused) = self.watched(entry.write(&self.directory)) {
-            // It may be there as a whole: who hears an error must not find it in force after the next start.
+            // The file may be complete despite the error. Remove it, so that a config that was
+            // reported as failed is not active after a restart.
             entry::remove(&self.directory, entry.generation.number);
-            // Where the disk does not even take that, nothing more can be done.
+            // If the disk fails this too, nothing more can be done.
             let _ = durable::sync(&self.directory);
             return Err(refused);
         }
@@ -290,7 +296,8 @@ impl Ledger {
         Ok(inner.newest)
     }
 
-    /// Makes the pending try permanent. `None`: whichever is pending.
+    /// Makes the config that is in `try` mode or in a network trial permanent. If `generation` is
+    /// given, it must be the pending one.
     pub fn confirm(&self, generation: Option<u64>) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
@@ -305,12 +312,14 @@ impl Ledger {
         Ok(pending)
     }
 
-    /// The generation in force, if it has yet to prove itself, and by whom.
+    /// If the active generation is in a network trial, returns its number and the peers that must
+    /// respond.
     pub fn unproven(&self) -> Option<(u64, Witnesses)> {
         force::unproven(&self.lock().entries, &(self.clock)())
     }
 
-    /// Takes a generation out of force that has not proved itself. What is in force then.
+    /// Reverts a generation that failed its network trial. Returns the number of the generation
+    /// that is then active, or 0 if there is none.
     pub fn take_back(&self, number: u64) -> Result<u64, LedgerError> {
         let mut inner = self.lock();
         self.watched(entry::mark(&self.directory, number, "reverted"))?;
@@ -319,8 +328,8 @@ impl Ledger {
         Ok(current.map_or(0, |e| e.generation.number))
     }
 
-    /// When the pending try goes back by itself: its generation and the
-    /// milliseconds left.
+    /// Returns the generation that is in `try` mode, and the milliseconds until it is rolled back
+    /// automatically.
     pub fn pending_try(&self) -> Option<(u64, u64)> {
         let (inner, now) = (self.lock(), (self.clock)());
         let number = force::trying(&inner.entries, &now)?;
@@ -331,8 +340,8 @@ impl Ledger {
         Some((number, force::left(entry, &now)))
     }
 
-    /// Marks tries whose time is over as reverted and returns their numbers.
-    /// Only a record for people: an expired try is out of force without it.
+    /// Marks expired `try` generations as reverted and returns their numbers. The mark is only
+    /// informational: an expired generation is inactive even without it.
     pub fn sweep(&self) -> Result<Vec<u64>, LedgerError> {
         let mut inner = self.lock();
         let now = (self.clock)();
@@ -344,7 +353,7 @@ impl Ledger {
         Ok(over)
     }
 
-    /// Makes an old generation's document the newest one.
+    /// Stores the config of an earlier generation again as the newest generation.
     pub fn rollback(
         &self,
         number: u64,
@@ -360,30 +369,30 @@ impl Ledger {
         self.accept_if(accepted, heard)
     }
 
-    /// Records the order to make this machine the first member of a new
-    /// cluster; the same order again is the same id.
+    /// Records a request to bootstrap a new cluster on this machine. Repeating the request returns
+    /// the same operation ID.
     pub fn order_bootstrap(&self, by: &str) -> Result<String, LedgerError> {
         let _one_writer = self.lock();
         self.watched(orders::order(&self.directory, by, &(self.clock)()))
     }
 
-    /// The order, if there is one.
+    /// Returns the bootstrap operation, if one was requested.
     pub fn bootstrap_order(&self) -> Result<Option<BootstrapOrder>, LedgerError> {
         orders::read(&self.directory)
     }
 
-    /// Whether an order is being carried out.
+    /// Whether a bootstrap was requested and has not finished.
     pub fn bootstrapping(&self) -> bool {
         orders::bootstrapping(&self.directory)
     }
 
-    /// Records that the cluster exists; the order is never acted on again.
+    /// Records that the cluster exists, so that the bootstrap never runs again.
     pub fn finish_bootstrap(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.watched(orders::finish(&self.directory))
     }
 
-    /// Calls an order off that is not carried out yet. Only for a machine whose etcd has no data.
+    /// Cancels an unfinished bootstrap. Call this only if etcd has no data on this machine.
     pub fn forget_bootstrap(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.watched(orders::forget(&self.directory))
@@ -398,7 +407,8 @@ impl Ledger {
             if Some(number) == current || Some(number) == fallback {
                 break;
             }
-            // A leftover costs a few kilobytes and is tried again next time.
+            // Errors are ignored: a leftover file costs a few kilobytes, and its removal is retried
+            // later.
             entry::remove(&self.directory, number);
             inner.entries.remove(0);
         }
@@ -409,12 +419,12 @@ impl Ledger {
     }
 }
 
-/// An error's message, followed by its I/O error.
+/// Formats an error's message followed by its I/O error.
 fn describe(error: &LedgerError) -> String {
     WriteFailure::of(error).map_or_else(|| error.to_string(), |failure| failure.message)
 }
 
-/// One file of what is remembered; none where it is not there.
+/// Reads a JSON file of the ledger. Returns `None` if the file does not exist.
 fn read<T: serde::de::DeserializeOwned>(
     directory: &Path,
     file: &str,
@@ -429,7 +439,7 @@ fn read<T: serde::de::DeserializeOwned>(
     }
 }
 
-/// The same of one that must have the version that this agent knows.
+/// Reads a JSON file of the ledger, and fails unless it has the format version `supported`.
 fn read_known<T: serde::de::DeserializeOwned>(
     directory: &Path,
     file: &str,
@@ -439,7 +449,7 @@ fn read_known<T: serde::de::DeserializeOwned>(
     let kept = read(directory, file)?;
     match kept.as_ref().map(version) {
         Some(other) if other != known => {
-            let why = format!("its version is {other}, this agent knows {known}");
+            let why = format!("the file has format version {other}, but this agent supports only version {known}");
             Err(io("understand", &directory.join(file))(
                 std::io::Error::other(why),
             ))
@@ -448,7 +458,7 @@ fn read_known<T: serde::de::DeserializeOwned>(
     }
 }
 
-/// One file of what is remembered, as a whole.
+/// Writes a JSON file of the ledger atomically.
 fn write(directory: &Path, file: &str, kept: &impl serde::Serialize) -> Result<(), LedgerError> {
     let path = directory.join(file);
     let bytes = serde_json::to_vec(kept).map_err(|e| io("encode", &path)(e.into()))?;

@@ -33,7 +33,8 @@ pub use error::NodeError;
 pub use kube::drain::DrainPreview;
 pub use node::Node;
 
-/// Hears what happens: to what, and what it is.
+/// A callback that records an event. Its arguments are the object that the event is about and the
+/// message.
 pub type Tell = std::sync::Arc<dyn Fn(&str, String) + Send + Sync>;
 
 #[cfg(test)]

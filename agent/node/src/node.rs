@@ -25,15 +25,16 @@ use crate::pki::certs;
 use crate::provision::sources;
 use crate::{etcd, facts, kube};
 
-/// The real machine.
+/// The machine on which the agent runs. It observes the machine's state and executes planned
+/// actions.
 pub struct Node {
     systemd: systemd::Systemd,
     kube: Arc<kube::Kube>,
     leaves: certs::LeafCache,
     asked: Arc<kubelet::CertificateRequests>,
     ledger: Arc<Ledger>,
-    /// The cluster's API where its endpoint leads: how a machine that is no member finds those
-    /// that are.
+    /// The Kubernetes API at the cluster's endpoint, through which a machine that is not an etcd
+    /// member finds the members.
     endpoint: Arc<kube::Kube>,
     endpoint_memory: endpoint::EndpointMemory,
     elsewhere: api_access::Elsewhere,
@@ -42,12 +43,14 @@ pub struct Node {
     etcd_memory: etcd::memory::EtcdMemory,
     locked_secrets: locked_secrets::LockedSecrets,
     pub(crate) orders: Arc<Orders>,
-    /// See [`machine_plan::observed::KubeSeen::renewed`].
+    /// When the agent last restarted kubelet or replaced a static pod other than etcd, in Unix
+    /// seconds.
     renewed: AtomicI64,
 }
 
 impl Node {
-    /// Connects to the system bus. `asked`: what is known of a worker kubelet's certificate.
+    /// Creates the node, and removes the leftovers of finished etcd recoveries.
+    /// `certificate_requests` tracks the requests for a worker's kubelet certificate.
     pub fn new(
         systemd: systemd::Systemd,
         ledger: Arc<Ledger>,
@@ -77,7 +80,7 @@ impl Node {
         }
     }
 
-    /// What the host says of itself, before anything is desired of it.
+    /// Collects the host facts that are needed to compute the desired state.
     pub fn facts(&self, entry: &Entry) -> HostFacts {
         HostFacts {
             control_planes: self.ledger.control_planes(),
@@ -86,12 +89,13 @@ impl Node {
         }
     }
 
-    /// Whether the machine goes down, whoever has told it to.
+    /// Whether the machine is shutting down, regardless of who requested it.
     pub async fn goes_down(&self) -> bool {
         self.systemd.stops_all().await
     }
 
-    /// Changes of nodes, until the API server ends the watch.
+    /// Yields an item for each relevant change of a Kubernetes Node, until the API server ends the
+    /// watch.
     pub async fn changes(
         &self,
         entry: &Entry,

@@ -2,28 +2,31 @@
 
 use std::path::{Path, PathBuf};
 
-/// The agent's folder on the state partition.
+/// The agent's directory on the state partition.
 pub const STATE: &str = "/var/lib/machined";
-/// Config generations, etcd membership and the operations that outlast a reboot.
+/// The ledger's directory: config generations, etcd membership and the operations that outlast a
+/// reboot.
 pub const LEDGER: &str = "/var/lib/machined/ledger";
-/// Every call of the machine API that changed something or was refused.
+/// The audit log, which records every machine API call that changed something or was refused.
 pub const AUDIT_LOG: &str = "/var/lib/machined/audit.log";
-/// The machine API identity of a machine that does not have the CA's key.
+/// The machine API certificate and key of a machine that does not have the CA's key.
 pub const IDENTITY: &str = "/var/lib/machined/identity.pem";
 /// The record of the last trial boot.
 pub const TRIAL_RECORD: &str = "/var/lib/machined/trial";
-/// A received release until it is written to the inactive slot, and its manifest afterwards.
+/// The directory that holds a received release until it is written to the inactive slot, and its
+/// manifest afterwards.
 pub const STAGED_RELEASE: &str = "/var/lib/machined/release";
-/// The release that a control plane distributes during a rollout.
+/// The directory of the release that a control plane distributes during a rollout.
 pub const ROLLOUT_RELEASE: &str = "/var/lib/machined/rollout";
-/// Verified etcd backups.
+/// The directory of verified etcd backups.
 pub const BACKUPS: &str = "/var/lib/machined/backups";
 /// The `network-config` of the NoCloud seed, as UTF-8.
 pub const SEED_NETWORK: &str = "/var/lib/machined/seed-network-config";
 
-/// Notes that last for one boot, such as the inputs that each unit was started with.
+/// The directory of notes, which are files that last for one boot and record, for example, the
+/// inputs with which each unit was started.
 pub const NOTES: &str = "/run/machined";
-/// Exists while the machine prepares to go down. The machine then gives up the virtual IP.
+/// This file exists while the machine prepares to shut down, and makes it give up the virtual IP.
 pub const LEAVING: &str = "/run/machined/leaving";
 
 /// Translates a path below `/var` for a state partition that is mounted at `mount`, as it is during an install.

@@ -1,7 +1,10 @@
-//! A copy of etcd's data: taken, restored into an etcd that nobody else knows, read there, and only then kept. A program
-//! of its own for as long as that takes, `machined etcd-backup`, so that the agent keeps no memory for it and the machine's
-//! member of etcd goes before it. Another, `machined etcd-send`, sends what there is to storage: that may take hours, and must
-//! not keep the next copy waiting. When they run is the planner's business; what is left of them are files.
+//! Takes etcd backups. Each snapshot is restored into an isolated etcd and read there, and is kept
+//! only if that succeeds.
+//!
+//! A backup runs in its own process, `machined etcd-backup`, so that the agent does not hold the
+//! memory for it and the local etcd member has priority over it. A second process, `machined
+//! etcd-send`, uploads backups to S3, because an upload can take hours and must not delay the next
+//! backup. The planner decides when each runs, and both report their results in files.
 
 mod conditions;
 pub mod folder;
@@ -23,29 +26,31 @@ pub use conditions::conditions;
 use folder::{Folder, Kept};
 use job::{Job, Work};
 
-/// Where they are taken, and sent, by whom.
+/// The systemd unit and the files of the helper process that takes backups.
 pub(crate) const TAKES: Work = Work {
     unit: "machined-etcd-backup.service",
     job: "etcd-backup.json",
     end: "etcd-backup-end.json",
 };
+/// The systemd unit and the files of the helper process that uploads backups.
 pub(crate) const SENDS: Work = Work {
     unit: "machined-etcd-send.service",
     job: "etcd-send.json",
     end: "etcd-send-end.json",
 };
 
-const LOGS: &str = "machinectl logs machined-etcd-backup tells more; it is tried again by itself";
+const LOGS: &str = "see machinectl logs machined-etcd-backup for details; the backup is retried automatically";
 
-/// What one is taken with; tests bring their own.
+/// Takes and uploads etcd backups. Tests replace the fields with their own.
 pub struct Backup {
-    /// Where copies are kept.
+    /// The directory in which backups are stored.
     pub folder: Folder,
-    /// The way to etcd.
+    /// The client that downloads the snapshot and updates the shared backup record.
     pub etcd: EtcdClient,
-    /// Where `etcd`, `etcdutl` and `machined-offsite` are; nowhere: on the PATH.
+    /// The directory that contains `etcd`, `etcdutl` and `machined-offsite`. If it is empty, `PATH`
+    /// is searched.
     pub programs: PathBuf,
-    /// How much room there is beside a file.
+    /// Returns the size and free space of the file system that would hold the given file.
     pub room: fn(&Path) -> std::io::Result<Room>,
 }
 
@@ -60,14 +65,15 @@ impl Default for Backup {
     }
 }
 
-/// Takes a copy as the agent has written it down, and writes down what became of it.
+/// Implements `machined etcd-backup`: takes the backup that the job file describes, and writes the
+/// result file.
 pub async fn take() -> anyhow::Result<()> {
     TAKES
         .run(async |job| Backup::default().taken(job).await)
         .await
 }
 
-/// Sends what there is.
+/// Implements `machined etcd-send`: uploads pending backups to S3, and writes the result file.
 pub async fn send() -> anyhow::Result<()> {
     SENDS
         .run(async |job| Backup::default().sent(job).await)
@@ -75,22 +81,23 @@ pub async fn send() -> anyhow::Result<()> {
 }
 
 impl Backup {
-    /// What becomes of one that is taken.
+    /// Cleans up after any interrupted run, takes a backup and returns the outcome.
     pub async fn taken(&self, job: &Job) -> RunEnd {
         let mut end = RunEnd::default();
         if let Err(error) = self.folder.tidy() {
-            end.failed = Some(failure(format!("cannot use {}: {error}", self.folder)));
+            end.failed = Some(failure(format!("cannot use the backup directory {}: {error}", self.folder)));
             return end;
         }
         match self.take(job).await {
-            Ok(Some(name)) => tracing::info!("{name} is taken, proven and kept"),
+            Ok(Some(name)) => tracing::info!("etcd backup {name} was taken, verified and stored"),
             Ok(None) => end.early = true,
             Err(failure) => end.failed = Some(failure),
         }
         end
     }
 
-    /// Its name; none where there is nothing to copy yet, or another machine was quicker.
+    /// Claims and takes a backup, and returns its name. Returns `None` if the cluster has no data
+    /// yet or another machine claimed the backup first.
     async fn take(&self, job: &Job) -> Result<Option<String>, Failure> {
         let at = [job.address].into();
         let taken = now();
@@ -103,8 +110,9 @@ impl Backup {
             match self.etcd.claim_backup(&at, taking, over).await {
                 Ok(Some(last)) => first = last.is_none(),
                 Ok(None) => return Ok(None),
-                // A database that is full takes no keys, and is worth a copy all the more.
-                Err(why) => tracing::warn!("the others are not told of this copy: {why}"),
+                // A full etcd database rejects writes, but that makes a backup more important, so
+                // continue.
+                Err(why) => tracing::warn!("cannot record the start of this backup in etcd: {why}"),
             }
         }
         let name = name(taken, &job.machine);
@@ -117,7 +125,7 @@ impl Backup {
         if job.over.is_some()
             && let Err(why) = self.etcd.finish_backup(&at, job.member, last).await
         {
-            tracing::warn!("the others are not told what became of this copy: {why}");
+            tracing::warn!("cannot record the result of this backup in etcd: {why}");
         }
         Ok(copied?.map(|()| name))
     }
@@ -139,15 +147,15 @@ impl Backup {
         let proof = proof::prove(programs, &part, &scratch, &job.first_key).await;
         let proof = proof.map_err(|error| {
             failure(format!(
-                "the copy that was just taken is no good, and not kept: {error:#}"
+                "the new etcd snapshot failed verification and was discarded: {error:#}"
             ))
         })?;
         if !proof.begun {
             let why = format!(
-                "the copy that was just taken has no {}: that is no data of Kubernetes",
+                "the new etcd snapshot lacks the key {}, so it does not contain a Kubernetes cluster's data",
                 job.first_key
             );
-            // A cluster that has just begun has nothing in it yet.
+            // A cluster that was just bootstrapped has no data yet.
             return if first { Ok(None) } else { Err(failure(why)) };
         }
         let kept = Kept {
@@ -173,7 +181,7 @@ impl Backup {
             let mut gone = superfluous(&names, taken, job.keep).into_iter();
             gone.try_for_each(|name| self.folder.remove(name))
         });
-        done.map_err(|error| failure(format!("cannot keep {name} in {}: {error}", self.folder)))?;
+        done.map_err(|error| failure(format!("cannot store backup {name} in {}: {error}", self.folder)))?;
         Ok(Some(()))
     }
 }

@@ -1,7 +1,6 @@
-//! etcd's cluster, asked over mutual TLS at its members' client addresses.
+//! A client for the etcd cluster, which connects to the members' client addresses over mutual TLS.
 //!
-//! A learner answers next to nothing, so what is known of the cluster comes
-//! from a member with a vote, and what is asked of the cluster goes to one.
+//! A learner serves almost no requests, so all reads and changes go to a voting member.
 
 mod backup;
 mod care;
@@ -43,38 +42,41 @@ pub use peers::EtcdPeers;
 pub use report::MembersReport;
 pub use secrets::{secrets_below, unread_of};
 
-/// etcd's words where there is a learner already.
+/// Part of etcd's error when the cluster already has a learner.
 const FULL: &str = "too many learner members";
 
-/// Its words where a voter has not been connected for 5 s (`HealthInterval`), as its newest never is.
+/// Part of etcd's error when a voter has been connected for less than 5 s (`HealthInterval`), as is
+/// always the case for one that has just joined.
 const UNHEALTHY: &str = "unhealthy cluster";
 
-/// Its words where the number that it makes of the peer's URL and the second was somebody's who was
-/// taken out in that second.
+/// Part of etcd's error when a new member's ID belongs to a removed member. etcd derives the ID
+/// from the peer URL and the current second, so this happens if a member is removed and added
+/// within one second.
 const REMOVED: &str = "member not found";
 const ID_LASTS: Duration = Duration::from_secs(1);
 
-/// Its words where a read had to wait for a leader, and there is one now.
+/// Part of etcd's error when a read was waiting for a leader and one has now been elected.
 const VOTED: &str = "leader changed";
 
-/// What the keys begin with that machines keep for each other.
+/// The prefix of the etcd keys through which machines coordinate.
 const OURS: &str = "/machined/v1/";
 
-/// Where the certificates are that members want to see.
+/// The directory of etcd's CA and client certificates.
 pub const PKI: &str = "/etc/kubernetes/pki/etcd";
 
-/// The cluster, as this machine may ask it.
+/// A client for the etcd cluster that authenticates with one of this machine's certificates.
 #[derive(Debug, Clone)]
 pub struct EtcdClient {
     pki: PathBuf,
-    /// Its certificate and key there, without their endings.
+    /// The path of the client certificate and key, relative to `pki` and without the extension.
     name: &'static str,
 }
 
-/// A member with a vote that answers, and who is a member and whose turn it is by its word.
+/// A connection to a responding voting member, with the member list, maintenance lock and backup
+/// record that it returned.
 struct Voter {
     ip: IpAddr,
-    /// Which of them it is: its address may be another than the listed one.
+    /// The ID that the member reported. It may be listed under an address other than `ip`.
     id: MemberId,
     client: Box<Client>,
     members: Vec<Member>,
@@ -103,7 +105,7 @@ impl Voter {
 }
 
 impl EtcdClient {
-    /// With the authority and client certificate in this folder.
+    /// Creates a client that uses the CA and the health check client certificate in `pki`.
     pub fn new(pki: impl Into<PathBuf>) -> Self {
         Self {
             pki: pki.into(),
@@ -111,7 +113,8 @@ impl EtcdClient {
         }
     }
 
-    /// As the API server, on a control plane that has no member of its own.
+    /// Creates a client that uses the API server's certificate, for a control plane without a local
+    /// etcd member.
     pub fn of_api_server() -> Self {
         Self {
             pki: PathBuf::from(PKI),
@@ -119,13 +122,14 @@ impl EtcdClient {
         }
     }
 
-    /// All members, from the first of these addresses whose member has a vote.
-    /// `Absent`: there is nobody to ask.
+    /// Lists all members, as reported by the first voter that responds. Returns `Absent` if
+    /// `addresses` is empty.
     pub async fn members(&self, at: &BTreeSet<IpAddr>) -> Probe<Vec<Member>> {
         self.ask(at).await.members
     }
 
-    /// The same, and whose turn it is.
+    /// Queries the members with their status, the alarms, the maintenance lock and the backup
+    /// record.
     pub async fn ask(&self, at: &BTreeSet<IpAddr>) -> MembersReport {
         if at.is_empty() {
             return MembersReport::NOBODY;
@@ -136,7 +140,8 @@ impl EtcdClient {
                     (voter.maintenance_lock.clone(), voter.client.clone());
                 let backup = voter.backup.clone();
                 let seen = self.seen(voter).await;
-                // Each tells of all alarms at no cost; to ask for them is a write.
+                // Listing alarms is a write, so do it only if a member's status, which is cheap,
+                // mentions an alarm.
                 let alarms = if seen.iter().any(care::tells_of_alarms) {
                     care::raised(&mut client).await
                 } else {
@@ -158,8 +163,8 @@ impl EtcdClient {
         }
     }
 
-    /// Adds a learner, unless its address is one of a member already, and
-    /// keeps the membership.
+    /// Adds this machine as a learner, unless a member already has its peer URL, and stores the
+    /// membership in the ledger.
     pub async fn join(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -168,10 +173,10 @@ impl EtcdClient {
         ledger: &Ledger,
     ) -> Result<(), NodeError> {
         let fail = |why| failed("add", format!("etcd member {name}"), why);
-        // One that nobody could remember to be would be taken out again, and added, without end.
+        // If the membership cannot be stored, the learner would be removed and added again forever.
         if let Some(failure) = ledger.unwritable() {
             let why = failure.message;
-            return Err(fail(format!("who it is could not be remembered: {why}")));
+            return Err(fail(format!("its membership could not be stored in the ledger: {why}")));
         }
         let Voter {
             mut client,
@@ -197,23 +202,24 @@ impl EtcdClient {
             change.end(&mut client).await;
             match added {
                 Ok(added) => members = listed(added.member_list()),
-                // Somebody else was quicker: the next look says behind whom this machine waits.
+                // Another machine added a learner first. The next reconcile pass reports which one
+                // this machine waits for.
                 Err(why) if why.contains(FULL) => return Ok(()),
                 Err(why) if why.contains(UNHEALTHY) => {
-                    let when = "etcd takes one once all that vote have been connected for 5 s";
-                    return Err(fail(format!("{when}: it says {why}")));
+                    let when = "etcd accepts a new member only after all voters have been connected for 5 s";
+                    return Err(fail(format!("{when}: {why}")));
                 }
                 Err(why) => return Err(fail(why)),
             }
         }
         let own = members.iter().find(here);
-        let own = own.ok_or_else(|| fail("the cluster does not list it".to_owned()))?;
+        let own = own.ok_or_else(|| fail("the new member is missing from etcd's member list".to_owned()))?;
         let boot = crate::boot::boot_id();
         let membership = Membership::of(&members, own.id, name, false).added_in(&boot);
         Ok(ledger.keep_membership(&membership)?)
     }
 
-    /// Gives a learner its vote. One that has it is promoted.
+    /// Promotes a learner to a voting member. Succeeds if the member already votes.
     pub async fn promote(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -234,14 +240,14 @@ impl EtcdClient {
         let promoted = limited(client.member_promote(id.0)).await.map_err(said);
         change.end(&mut client).await;
         match promoted {
-            // Somebody else was quicker.
+            // Another machine promoted the learner first.
             Err(why) if has_vote(&why) => Ok(()),
             promoted => promoted.map(drop).map_err(fail),
         }
     }
 
-    /// Tells the others where a member is from now on. One that is listed there needs nothing; one
-    /// without a vote is never told of: etcd up to 3.6.11 would take it for a voter.
+    /// Changes a member's peer URL in the cluster, unless it is already correct. Refuses to update
+    /// a learner, because etcd up to 3.6.11 would then treat it as a voter.
     pub async fn update(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -249,16 +255,16 @@ impl EtcdClient {
         name: &str,
         peer_url: &str,
     ) -> Result<(), NodeError> {
-        let fail = |why| failed("list anew", format!("etcd member {name} ({id})"), why);
+        let fail = |why| failed("update the peer URL of", format!("etcd member {name} ({id})"), why);
         let Voter {
             mut client,
             members,
             ..
         } = self.voter(at).await.map_err(fail)?;
         match members.iter().find(|m| m.id == id) {
-            None => Err(fail("the cluster does not have it".to_owned())),
+            None => Err(fail("the member is not in the cluster".to_owned())),
             Some(own) if own.peer_urls == [peer_url] => Ok(()),
-            Some(own) if own.learner => Err(fail("it has no vote yet".to_owned())),
+            Some(own) if own.learner => Err(fail("the member is still a learner".to_owned())),
             Some(_) => {
                 let told = limited(client.member_update(id.0, [peer_url.to_owned()])).await;
                 told.map(drop).map_err(|e| fail(said(e)))
@@ -266,7 +272,7 @@ impl EtcdClient {
         }
     }
 
-    /// Takes a member out. One that is not there is out.
+    /// Removes a member from the cluster. Succeeds if the member is already gone.
     pub async fn remove(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -290,9 +296,11 @@ impl EtcdClient {
         }
     }
 
-    /// Whether a step of an order to recover may be taken. Between the order and its steps there may be a power cut,
-    /// and days: a cluster that lives again, or may as soon as another member is back, is not to get a second beside
-    /// it. The order itself was refused while any other member answered.
+    /// Fails if another etcd member responds, unless the recovery was forced.
+    ///
+    /// The recovery request was only accepted while no other member responded, but a power cut can
+    /// delay its steps by days. By then the old cluster may be running again, or may need only one
+    /// more member, and recovering would create a second cluster.
     pub async fn may_recover(
         &self,
         others: &BTreeSet<IpAddr>,
@@ -306,25 +314,27 @@ impl EtcdClient {
         match self.begun(others).await {
             None => Ok(()),
             Some(member) => Err(failed(
-                "recover etcd by order",
+                "run etcd recovery",
                 order.to_owned(),
                 format!(
-                    "{member} answers again, and this machine would make a second cluster; next: machinectl \
-                     etcd join calls the order off, etcd recover --force goes on"
+                    "{member} is responding again, so recovery would create a second cluster; \
+                     next: machinectl etcd join to cancel the recovery, or machinectl etcd \
+                     recover --force to continue"
                 ),
             )),
         }
     }
 
-    // The first to list the members after it has read something by the quorum's word, whose turn it
-    // is: a list alone may be old, and a learner or one that is cut off knows no better.
+    // Connects to the first member that completes a linearizable read and then lists the members.
+    // The read proves quorum: a member list alone may be stale if it comes from a learner or a
+    // partitioned member.
     async fn voter(&self, at: &BTreeSet<IpAddr>) -> Result<Voter, Failed> {
         let asked = at.iter().map(|ip| async move {
             let mut client = self.connect(*ip).await?;
             let answer = async {
                 let ours = GetOptions::new().with_prefix();
                 let mut read = limited(client.get(OURS, Some(ours.clone()))).await;
-                // Who has just voted can answer now.
+                // A leader was just elected, so a retry can succeed.
                 if matches!(&read, Err(why) if why.to_string().contains(VOTED)) {
                     read = limited(client.get(OURS, Some(ours))).await;
                 }
@@ -337,7 +347,7 @@ impl EtcdClient {
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
         if asked.is_empty() {
-            return Err("no other member is known".to_owned());
+            return Err("no other etcd member is known".to_owned());
         }
         let mut whys = Vec::new();
         while let Some(answer) = asked.next().await {
@@ -356,14 +366,14 @@ impl Default for EtcdClient {
     }
 }
 
-/// The addresses of those a machine remembers as members, its own left out.
+/// Returns the addresses of the other members in the stored membership.
 pub fn remembered(membership: &Membership, own_url: &str) -> BTreeSet<IpAddr> {
     let others = membership.initial_cluster.iter();
     let others = others.filter(|(_, url)| url != own_url);
     others.filter_map(|(_, url)| host(url)).collect()
 }
 
-/// Where a member is asked.
+/// Returns the IP address in a member's peer URL.
 pub fn address(member: &Member) -> Option<IpAddr> {
     member.peer_urls.iter().find_map(|url| host(url))
 }

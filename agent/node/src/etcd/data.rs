@@ -1,5 +1,5 @@
-//! etcd's data as files: what is restored beside it, put in its place, and kept aside. Every step is a
-//! rename, done or not done.
+//! Manages etcd's data directory during a recovery: restores data next to the current data, swaps
+//! it in, and sets the old data aside. Each step is an atomic rename.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
@@ -16,19 +16,19 @@ use crate::NodeError;
 use crate::durable;
 use crate::ledger::{Ledger, LedgerError};
 
-/// What etcd calls its part of the folder.
+/// The subdirectory in which etcd keeps its data.
 const MEMBER: &str = "member";
 
-/// How what an order has set aside is called; its id follows.
+/// The name prefix of data that an operation has set aside. The operation's ID follows it.
 const ASIDE: &str = "member.before-";
 
-/// What revisions grow by at least in a recovery.
+/// The minimum amount by which a recovery increases etcd's revision.
 const BUMP: i64 = 1_000_000_000;
 
-/// How the ids of orders to recover begin.
+/// The prefix of the IDs of recovery operations.
 const RECOVERY: &str = "recover-";
 
-/// The folder that etcd keeps its data in.
+/// etcd's data directory on this machine.
 #[derive(Debug, Clone)]
 pub struct Data(PathBuf);
 
@@ -39,19 +39,20 @@ impl Default for Data {
 }
 
 impl Data {
-    /// In this folder; tests bring their own.
+    /// Uses the directory at the given path instead of the default location.
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
     }
 
-    /// Whether an etcd has it open. It holds its database locked, also while it only ends.
+    /// Checks whether an etcd process has the database open. etcd holds a file lock on it until it
+    /// has completely shut down.
     pub fn runs(&self) -> Probe<()> {
         let file = match std::fs::File::open(self.database()) {
             Ok(file) => file,
             Err(e) if e.kind() == ErrorKind::NotFound => return Probe::Absent,
             Err(e) => return Probe::Unreadable(e.to_string()),
         };
-        // Given back with the file.
+        // The lock is released when the file is closed.
         match flock(&file, FlockOperation::NonBlockingLockShared) {
             Ok(()) => Probe::Absent,
             Err(rustix::io::Errno::WOULDBLOCK) => Probe::Seen(()),
@@ -59,18 +60,18 @@ impl Data {
         }
     }
 
-    /// How far an order's new data is.
+    /// Returns how far the given recovery operation has restored its data.
     pub fn restored(&self, order: &str) -> Restored {
         let whole = self.whole(order);
         match (whole.join(MEMBER).exists(), whole.exists()) {
             (true, _) => Restored::Whole,
-            // What was in it is in place.
+            // The restored data has been moved out of this directory into place.
             (false, true) => Restored::InPlace,
             (false, false) => Restored::Nothing,
         }
     }
 
-    /// The orders whose data is aside, the newest last.
+    /// Returns the IDs of the operations that have set data aside, oldest first.
     pub fn aside(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -85,7 +86,7 @@ impl Data {
         orders
     }
 
-    /// The Secrets that are encrypted in what an order has set aside.
+    /// Reads the encrypted Secrets from the data that the given operation set aside.
     pub fn encrypted(&self, order: &str) -> Result<Vec<Encrypted>, String> {
         encrypted(reader(&database(&self.kept(order)))?)
     }
@@ -101,8 +102,8 @@ impl Data {
         data_versions(reader(&self.database())?)
     }
 
-    /// What the restoring program has to be told: variables, one a line. What an earlier try left is
-    /// taken away.
+    /// Removes the leftovers of an earlier attempt, and returns the environment file for the unit
+    /// that restores the data.
     pub fn prepare(
         &self,
         order: &str,
@@ -118,12 +119,13 @@ impl Data {
         }
         let (source, hash) = match from {
             RecoverySource::Snapshot { sha256 } => (ledger.etcd_snapshot(sha256), ""),
-            // A file in use has no digest at its end.
+            // Unlike a snapshot, a live database file has no trailing digest.
             RecoverySource::Data => (self.database(), "--skip-hash-check"),
             RecoverySource::Aside { order } => (database(&self.kept(order)), "--skip-hash-check"),
         };
-        // Microseconds since 1970 grow faster than anybody writes: a second recovery, of the same copy or an older
-        // one, does not take clients back to revisions that they have seen after the first.
+        // Bump the revision by the time in microseconds since 1970, which grows faster than any
+        // write rate. A second recovery from the same or an older snapshot then never reuses
+        // revisions that clients saw after the first.
         let ordered = ledger.etcd_order()?.map_or(0, |order| order.ordered_ms);
         let bump = ordered.saturating_mul(1000).max(BUMP);
         Ok(format!(
@@ -133,14 +135,15 @@ impl Data {
         ))
     }
 
-    /// What the program has made is whole and lasts.
+    /// Syncs the restored data to disk and renames it to mark it complete.
     pub fn settle(&self, order: &str) -> Result<(), NodeError> {
         let part = self.part(order);
         durable::sync_all(&part).map_err(|e| failed("sync", &part, e))?;
         self.rename(&part, &self.whole(order))
     }
 
-    /// Puts it in the place of what is there, which is kept.
+    /// Moves the restored data into place and sets the current data aside. Does nothing unless the
+    /// restore is complete.
     pub fn place(&self, order: &str, ledger: &Ledger) -> Result<(), NodeError> {
         let whole = self.whole(order);
         if self.restored(order) != Restored::Whole {
@@ -151,8 +154,8 @@ impl Data {
         durable::sync(&whole).map_err(|e| failed("sync", &whole, e))
     }
 
-    /// Keeps what is there aside. Who the machine was is forgotten first: with its data it would be
-    /// found again, without it it must not be.
+    /// Sets the current data aside. The stored membership is removed first: it can be rediscovered
+    /// while the data exists, but must never be used without the data.
     pub fn set_aside(&self, order: &str, ledger: &Ledger) -> Result<(), NodeError> {
         ledger.forget_membership()?;
         let member = self.0.join(MEMBER);
@@ -163,21 +166,21 @@ impl Data {
         }
     }
 
-    /// Notes the end; what only served the way is removed then, and only then.
+    /// Marks the operation as finished in the ledger, and only then removes its working directory.
     pub fn finish(&self, order: &str, ledger: &Ledger) -> Result<(), LedgerError> {
         ledger.finish_etcd_order(order)?;
         let _ = durable::remove_all(&self.whole(order));
         Ok(())
     }
 
-    /// Takes away what served the way of orders that are over, or was half made for one that another
-    /// took the place of: the agent may have ended before it did. `open`: the order that is not over.
+    /// Removes the working directories of finished or superseded recoveries, in case the agent
+    /// stopped before it removed them. `open` is the ID of the operation that is still open.
     pub fn tidy_up(&self, open: Option<&str>) {
         for entry in std::fs::read_dir(&self.0).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let order = name.strip_suffix(".part").unwrap_or(&name);
             if order.starts_with(RECOVERY) && Some(order) != open {
-                // What cannot be removed now is by the next run of the agent.
+                // The next run of the agent removes anything that cannot be removed now.
                 let _ = durable::remove_all(&entry.path());
             }
         }

@@ -1,16 +1,18 @@
-//! When this machine's member handed its leadership over because of the virtual IP, and how long the
-//! address has been here.
+//! Rate-limits the automatic transfers of etcd leadership away from this machine, for example
+//! because it holds the virtual IP.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// An address that moves because an API server comes and goes is not followed at once.
+/// How long the trigger must persist before leadership is transferred. This ignores a virtual IP
+/// that moves because an API server is flapping.
 const ADDRESS_STABLE_FOR: Duration = Duration::from_secs(10);
 
-/// Between two hand-overs, doubled each time that the next one follows soon, up to the longest: a leader
-/// whom the others elect again and again may be the only one whose disk can lead, and each costs an election.
+/// The initial delay between two transfers. It doubles, up to [`MAX_BACKOFF`], whenever the next
+/// transfer follows soon. Each transfer costs an election, and a member that keeps being re-elected
+/// may have the only disk that is fast enough to lead.
 const PAUSE: Duration = Duration::from_secs(60);
 const LONGEST: Duration = Duration::from_secs(3600);
 
@@ -20,12 +22,13 @@ struct Leaderships {
     last: Option<(Instant, Duration)>,
 }
 
-/// This run's memory of both.
+/// Tracks when etcd leadership was last transferred and how long the trigger for a transfer has
+/// persisted. It is kept in memory only.
 #[derive(Debug, Default)]
 pub struct LeadershipBackoff(Mutex<Leaderships>);
 
 impl LeadershipBackoff {
-    /// It is tried now, whatever comes of it.
+    /// Records an attempt to transfer leadership, whether or not it succeeds.
     pub fn note(&self) {
         let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let pause = match memory.last {
@@ -35,7 +38,8 @@ impl LeadershipBackoff {
         memory.last = Some((Instant::now(), pause));
     }
 
-    /// Whether it is too soon, or the address not here.
+    /// Whether a transfer must wait, because the last one was too recent or the trigger has not
+    /// persisted long enough.
     pub fn active(&self, here: bool) -> bool {
         let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         memory.here_since = here.then(|| memory.here_since.unwrap_or_else(Instant::now));

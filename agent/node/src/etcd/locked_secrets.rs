@@ -1,4 +1,5 @@
-//! Whether Secrets keep the API server from getting ready: those that no key of the config opens, as in data of another time.
+//! Detects an API server that cannot become ready because no key in the config decrypts some
+//! Secrets, as after restoring older etcd data.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,20 +12,22 @@ use tokio::time::Instant;
 use crate::etcd::cluster::{EtcdClient, secrets_below};
 use crate::ledger::Entry;
 
-/// Most API servers are ready by then.
+/// How long the API server may be unready before the Secrets are scanned. Most API servers are
+/// ready by then.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// How often all are read, as long as it is not.
+/// How often the scan is repeated while the API server stays unready.
 const AGAIN: Duration = Duration::from_secs(300);
 
-/// What is known of them.
+/// Scans etcd in the background for Secrets that the config's keys cannot decrypt, and caches their
+/// names.
 #[derive(Debug, Clone, Default)]
 pub struct LockedSecrets(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
     unready: Option<Instant>,
-    /// And with which generation of the config.
+    /// When the last scan started, and the config generation that it used.
     asked: Option<(Instant, u64)>,
     names: Vec<String>,
 }
@@ -34,13 +37,14 @@ impl LockedSecrets {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Their names. They are looked for beside the look, which does not wait.
+    /// Returns the names from the last scan, and starts a new scan if one is due. The reconcile
+    /// pass does not wait for the scan.
     pub fn look(&self, entry: &Entry, own: IpAddr, api_server: &Probe<()>) -> Vec<String> {
         let generation = entry.generation.number;
         let mut known = self.known();
         match api_server {
             Probe::Seen(()) => *known = Known::default(),
-            // It starts, or starts anew.
+            // The API server is starting or restarting.
             Probe::Absent => {}
             Probe::Unreadable(_) => {
                 let since = *known.unready.get_or_insert_with(Instant::now);
@@ -68,7 +72,7 @@ impl LockedSecrets {
         };
         let below = secrets_below(config);
         let names = etcd.secrets_unread_by(&secrets.encryption, &at, &below);
-        // An etcd that does not answer has a condition of its own.
+        // Ignore errors: an unreachable etcd is reported by a separate condition.
         if let Ok(names) = names.await {
             self.known().names = names;
         }

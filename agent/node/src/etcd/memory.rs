@@ -1,4 +1,4 @@
-//! What this run of the agent remembers of etcd between looks.
+//! The in-memory state about etcd that the agent keeps between reconcile passes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -11,36 +11,37 @@ use super::leadership_backoff::LeadershipBackoff;
 use super::quorum_history::QuorumHistory;
 use super::writes::Writes;
 
-/// One that has nothing to give back is not asked again at every look.
+/// The minimum time between defragmentations of one member, so that a member with no space to free
+/// is not defragmented in every pass.
 const LATELY: Duration = Duration::from_secs(600);
 
-/// All of it.
+/// The state about etcd that is kept between reconcile passes and lost when the agent restarts.
 #[derive(Debug, Default)]
 pub struct EtcdMemory {
-    /// Since when nobody answers.
+    /// Tracks how long no voter has responded.
     pub quorum: QuorumHistory,
-    /// When leadership was handed over because of the virtual IP …
+    /// The backoff for leadership transfers that are triggered by holding the virtual IP.
     pub virtual_ip: LeadershipBackoff,
-    /// … and because of a slow disk.
+    /// The backoff for leadership transfers that are triggered by a slow disk.
     pub slow_disk: LeadershipBackoff,
-    /// Whose databases were defragmented.
+    /// The members that were recently defragmented.
     pub defragmented: Defragmented,
-    /// How long etcd's log takes to be on the disk.
+    /// Tracks the fsync latency of etcd's write-ahead log.
     pub writes: Writes,
 }
 
-/// By member, when that was begun last.
+/// Records when the last defragmentation of each etcd member started.
 #[derive(Debug, Default)]
 pub struct Defragmented(Mutex<BTreeMap<MemberId, Instant>>);
 
 impl Defragmented {
-    /// It is begun now, whatever comes of it.
+    /// Records an attempt to defragment a member, whether or not it succeeds.
     pub fn note(&self, id: MemberId) {
         let mut begun = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         begun.insert(id, Instant::now());
     }
 
-    /// Whose it was not long ago.
+    /// Returns the members whose defragmentation started within [`DEFRAG_COOLDOWN`].
     pub fn lately(&self) -> BTreeSet<MemberId> {
         let mut begun = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         begun.retain(|_, at| at.elapsed() < LATELY);

@@ -1,4 +1,4 @@
-//! Since when etcd's members are silent, who have answered before.
+//! Distinguishes a brief loss of etcd quorum from a lasting one.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -7,8 +7,8 @@ use machine_plan::membership::Member;
 use machine_plan::observed::Probe;
 use tokio::time::Instant;
 
-/// What is silent for longer is taken for gone: a member that stalls, or was killed and comes back, has answered
-/// by then, as has a leader's successor.
+/// How long a loss of quorum counts as temporary. Within this time a stalled or restarted member
+/// responds again, or a new leader is elected.
 const LASTS: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -19,18 +19,19 @@ enum MemberSilence {
     SilentSince(Instant),
 }
 
-/// This run's memory of it.
+/// Remembers whether etcd has responded since the agent started, and when it stopped responding.
 #[derive(Debug, Default)]
 pub struct QuorumHistory(Mutex<MemberSilence>);
 
 impl QuorumHistory {
-    /// Whether they answered before, and have not for a moment. A settled machine looks every few minutes, so
-    /// what counts is the first look that hears nobody, and not the last that heard somebody.
+    /// Whether etcd responded earlier and stopped only recently. The time counts from the first
+    /// failed query and not the last successful one, because a settled machine queries only every
+    /// few minutes.
     pub fn recently_lost(&self, members: &Probe<Vec<Member>>) -> bool {
         let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match (members, &*memory) {
             (Probe::Seen(_), _) => *memory = MemberSilence::Answered,
-            // There is nobody to ask: an end that was ordered.
+            // There is no member to query, so etcd was stopped on request.
             (Probe::Absent, _) => *memory = MemberSilence::Nobody,
             (Probe::Unreadable(_), MemberSilence::Nobody) => {}
             (Probe::Unreadable(_), MemberSilence::Answered) => {

@@ -1,4 +1,5 @@
-//! How long etcd's log takes to be on the disk, by its own count: each write to the cluster waits for that.
+//! Detects a slow etcd disk from etcd's own metric for write-ahead log fsyncs. Every write to the
+//! cluster waits for such an fsync.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -6,20 +7,23 @@ use std::time::Duration;
 use machine_plan::observed::SlowWrites;
 use tokio::time::Instant;
 
-/// Its histogram of that.
+/// etcd's histogram of write-ahead log fsync durations.
 const METRIC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
-/// The bound in it from which etcd's own alerts call a disk slow, where one write of a hundred takes longer.
+/// The histogram bucket, in seconds, above which an fsync counts as slow. etcd's own alerts fire
+/// when 1% of fsyncs take longer.
 const BOUND: &str = "0.512";
+/// A window is slow if at least one in this many fsyncs is slow.
 const PART: u64 = 100;
 
-/// So many say more than that the machine was busy for a moment.
+/// The minimum number of slow fsyncs in a window. Fewer may only mean that the machine was briefly
+/// busy.
 const ENOUGH: u64 = 10;
 
-/// What is judged at once, at least.
+/// The minimum length of a measurement window.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Writes since etcd has started.
+/// The number of slow fsyncs and of all fsyncs since etcd started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Count {
     slow: u64,
@@ -29,17 +33,18 @@ struct Count {
 #[derive(Debug, Default)]
 struct History {
     last: Option<(Instant, Count)>,
-    /// How many windows in a row were slow.
+    /// The number of consecutive slow windows.
     slow: u32,
     said: Option<SlowWrites>,
 }
 
-/// This run's memory of it.
+/// Tracks etcd's fsync latency across reconcile passes.
 #[derive(Debug, Default)]
 pub struct Writes(Mutex<History>);
 
 impl Writes {
-    /// How slow they are, where they are for the second time in a row.
+    /// Samples the metric if a window has elapsed. Returns the last window's figures if at least
+    /// two consecutive windows were slow.
     pub async fn look(&self) -> Option<SlowWrites> {
         if self.is_due() {
             let text = super::metrics().await.unwrap_or_default();
@@ -62,7 +67,7 @@ impl Writes {
         let now = Instant::now();
         let before = std::mem::replace(&mut seen.last, count.map(|count| (now, count)));
         let since = count.zip(before).and_then(|(now, (at, before))| {
-            // One that has started again counts from nothing.
+            // A restarted etcd counts from zero, so such a window is skipped.
             Some(SlowWrites {
                 slow: now.slow.checked_sub(before.slow)?,
                 all: now.all.checked_sub(before.all)?,

@@ -1,4 +1,4 @@
-//! The kernel's clock, and what timesyncd says of it.
+//! Sets the system clock, and reads the synchronization state of systemd-timesyncd.
 
 use std::io;
 use std::path::Path;
@@ -7,24 +7,26 @@ use std::time::UNIX_EPOCH;
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
 
-/// timesyncd touches it when a server has told the time, and every minute (`SaveIntervalSec=`) also where none has.
+/// timesyncd touches this file after each synchronization, and also every minute
+/// (`SaveIntervalSec=`) without one.
 const LAST_SYNCHRONIZED: &str = "/var/lib/systemd/timesync/clock";
-/// There while a server's time is in force in this boot.
+/// This file exists once the clock has been synchronized with a time server in this boot.
 const SYNCHRONIZED: &str = "/run/systemd/timesync/synchronized";
 
-/// The last time that timesyncd has kept, unix milliseconds; `None` if it never did.
+/// Returns the last time that timesyncd saved, in Unix milliseconds, or `None` if it never saved
+/// one.
 pub fn last_synchronized_ms() -> Option<i64> {
     let told = std::fs::metadata(LAST_SYNCHRONIZED).and_then(|facts| facts.modified());
     let since = told.ok()?.duration_since(UNIX_EPOCH).ok()?;
     i64::try_from(since.as_millis()).ok()
 }
 
-/// Whether a time server has told the time in this boot.
+/// Whether the clock has been synchronized with a time server in this boot.
 pub fn synchronized() -> bool {
     Path::new(SYNCHRONIZED).exists()
 }
 
-/// Sets it, to the second.
+/// Sets the system clock to `ms`, in Unix milliseconds, rounded down to the second.
 pub fn set(ms: i64) -> io::Result<()> {
     clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::new(ms / 1000, 0)).map_err(Into::into)
 }

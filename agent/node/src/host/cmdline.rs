@@ -1,4 +1,4 @@
-//! The command line of the running kernel.
+//! Reads the command line of the running kernel.
 
 use machine_plan::starts::MARK;
 
@@ -7,14 +7,15 @@ pub fn has_config_arguments() -> bool {
     read().split_whitespace().any(|word| word == MARK)
 }
 
-/// The arguments from the config. They come last, after a marker.
+/// Returns the running kernel's arguments that came from the config. They are at the end of the
+/// command line, after a marker.
 pub fn config_arguments() -> Vec<String> {
     let running = read();
     let words = running.split_whitespace().skip_while(|word| *word != MARK);
     words.skip(1).map(str::to_owned).collect()
 }
 
-/// The whole command line.
+/// Returns the whole kernel command line, or an empty string if it cannot be read.
 pub fn read() -> String {
     std::fs::read_to_string("/proc/cmdline").unwrap_or_default()
 }

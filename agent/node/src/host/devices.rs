@@ -1,11 +1,13 @@
-//! Cards and adapters that nothing drives: a machine without its network or its disk can say so on its console alone.
+//! Finds NICs and storage adapters that have no driver. A machine without its network or its disk
+//! can report this only on the console.
 
 use std::path::Path;
 
-/// Where the kernel lists them.
+/// The sysfs directory that lists PCI devices.
 pub const PCI: &str = "/sys/bus/pci/devices";
 
-/// By address: storage and network devices that no driver has taken.
+/// Lists the storage and network devices that have no driver bound, as pairs of PCI address and
+/// description.
 pub fn without_driver(devices: &Path) -> Vec<(String, String)> {
     let folders = std::fs::read_dir(devices).into_iter().flatten().flatten();
     let mut found: Vec<_> = folders

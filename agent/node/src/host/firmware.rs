@@ -1,4 +1,4 @@
-//! What the firmware of a machine with UEFI remembers.
+//! Reads and deletes UEFI variables.
 
 use std::fs::File;
 use std::path::Path;
@@ -7,45 +7,47 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::durable;
 
-/// A file for each variable, where there are any.
+/// The efivarfs mount point, which has one file per UEFI variable.
 pub const VARIABLES: &str = "/sys/firmware/efi/efivars";
 
-/// A variable's value, behind its attributes.
+/// Reads a UEFI variable's value, without the four leading attribute bytes.
 pub fn variable(name: &str) -> Option<Vec<u8>> {
     let bytes = std::fs::read(Path::new(VARIABLES).join(name)).ok()?;
     Some(bytes.get(4..)?.to_vec())
 }
 
-/// By these the boot loader starts something else than the newest entry that is good, or waits for somebody to choose: installers of other
-/// systems leave them behind, and people at its menu.
+/// The variables that make the boot loader start an entry other than the newest good one, or wait
+/// at its menu. Other systems' installers and users of the boot menu leave them behind.
 const CHOICES: [&str; 3] = [
     "LoaderEntryOneShot-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",
     "LoaderEntryDefault-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",
     "LoaderConfigTimeout-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",
 ];
 
-/// That a medium sent the machine to its disk: `efibootmgr` has no word for it.
+/// The UEFI variable that records that the installer image redirected the boot to the disk.
+/// `efibootmgr` has no way to express this.
 pub const SENT: &str = "MachinedSentToDisk-5b1f4a0e-6c0b-4d0e-9f0c-2f6d1c0a7e31";
 
-/// Takes these away. Where the firmware keeps one, the boot loader may heed it: that is said, and no more can be done.
+/// Deletes the boot loader's override variables. If the firmware refuses, a warning is logged and
+/// the boot loader may still follow the override.
 pub fn forget_choices() {
     CHOICES.into_iter().for_each(forget);
 }
 
-/// Takes one variable away, if it is there.
+/// Deletes a UEFI variable if it exists, and logs the outcome.
 pub fn forget(name: &str) {
     let path = Path::new(VARIABLES).join(name);
     let Ok(file) = File::open(&path) else {
         return;
     };
-    // They are kept from being deleted by mistake.
+    // efivarfs marks variables immutable to prevent accidental deletion.
     let free =
         ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags - IFlags::IMMUTABLE));
     match free
         .map_err(Into::into)
         .and_then(|()| durable::remove(&path))
     {
-        Ok(()) => tracing::info!("the firmware had {name}: it is gone"),
-        Err(error) => tracing::warn!("the firmware keeps {name}: {error}"),
+        Ok(()) => tracing::info!("deleted UEFI variable {name}"),
+        Err(error) => tracing::warn!("cannot delete UEFI variable {name}: {error}"),
     }
 }

@@ -1,4 +1,5 @@
-//! The driver of the timer that restarts a machine which hangs. Debian keeps such drivers from being loaded by themselves.
+//! Loads the driver of the hardware watchdog, which resets a machine that hangs. Debian prevents
+//! these drivers from loading automatically.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,21 +8,22 @@ use machine_plan::render::WATCHDOG;
 
 use crate::host::programs;
 
-/// What the initrd tells systemd of a trial.
+/// The systemd drop-in with which the initrd enables the watchdog for a trial boot.
 pub const TRIAL: &str = "/run/systemd/system.conf.d/20-trial.conf";
 
-/// What systemd opens.
+/// The watchdog device that systemd opens.
 const DEVICE: &str = "/dev/watchdog0";
 
-/// Where drivers of such timers are, below the kernel's own.
+/// The directory of watchdog drivers within the kernel's module tree.
 const DRIVERS: &str = "/drivers/watchdog/";
 
-/// Counts in the kernel itself: it helps where only programs hang.
+/// The kernel's software watchdog. It helps only if user space hangs and the kernel still runs.
 const SOFTWARE: &str = "softdog";
 
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Has systemd watch as the config says. Started when that has changed.
+/// Applies the config's watchdog setting: loads a driver if the watchdog is enabled, then reloads
+/// systemd. Runs whenever the setting changes.
 pub async fn run() -> anyhow::Result<()> {
     let there = if Path::new(WATCHDOG).exists() {
         load().await
@@ -32,18 +34,19 @@ pub async fn run() -> anyhow::Result<()> {
     there
 }
 
-/// The same while a start is tried, whatever the config says: the initrd has told systemd how long it may be silent.
+/// Enables the watchdog for a trial boot, regardless of the config. The initrd has already set
+/// systemd's watchdog timeout.
 pub async fn during_trial() {
     let watched = async {
         load().await?;
         programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await
     };
     if let Err(error) = watched.await {
-        tracing::warn!("a machine that hangs in this trial stays so: {error:#}");
+        tracing::warn!("cannot enable the watchdog, so a hang during this trial boot will not reset the machine: {error:#}");
     }
 }
 
-/// And after it, as the config says again.
+/// Returns the watchdog to the config's setting after a trial boot.
 pub async fn after_trial() {
     let _ = std::fs::remove_file(TRIAL);
     if let Err(error) = programs::run("systemctl", &["daemon-reload"], "", LOAD_TIMEOUT).await {
@@ -51,7 +54,7 @@ pub async fn after_trial() {
     }
 }
 
-/// Loads the driver of a timer that the machine has; the kernel's own timer where it has none.
+/// Loads the driver for the machine's hardware watchdog, or the software watchdog if there is none.
 async fn load() -> anyhow::Result<()> {
     if Path::new(DEVICE).exists() {
         return Ok(());
@@ -62,22 +65,23 @@ async fn load() -> anyhow::Result<()> {
         .into_iter()
         .chain(aliases)
         .collect();
-    // Of devices without a driver it says nothing, and ends with an error.
+    // Ignore the exit status: modprobe fails if any device has no driver, and prints nothing for
+    // that device.
     let told = programs::heard("modprobe", &words, LOAD_TIMEOUT)
         .await
         .unwrap_or_default();
     for driver in drivers(&told).chain([SOFTWARE]) {
         if let Err(error) = programs::run("modprobe", &[driver], "", LOAD_TIMEOUT).await {
-            tracing::warn!("cannot load {driver}: {error:#}");
+            tracing::warn!("cannot load watchdog driver {driver}: {error:#}");
         } else if Path::new(DEVICE).exists() {
-            tracing::info!("{driver} watches this machine");
+            tracing::info!("loaded watchdog driver {driver}");
             return Ok(());
         }
     }
-    anyhow::bail!("the machine has no watchdog, and the kernel's own cannot be used")
+    anyhow::bail!("the machine has no hardware watchdog, and the kernel's software watchdog cannot be used")
 }
 
-/// What the machine's devices call themselves, for whoever knows their drivers.
+/// Returns the modalias of every device, from which modprobe finds the drivers.
 fn aliases(buses: &Path) -> Vec<String> {
     let inside = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
     let devices = inside(buses).flat_map(|bus| inside(&bus.path().join("devices")));
@@ -92,12 +96,13 @@ fn aliases(buses: &Path) -> Vec<String> {
     all
 }
 
-/// Those among `insmod /usr/lib/modules/…/drivers/watchdog/hpwdt.ko.xz` and its like.
+/// Extracts the watchdog driver names from modprobe output such as `insmod
+/// /usr/lib/modules/…/drivers/watchdog/hpwdt.ko.xz`.
 fn drivers(told: &str) -> impl Iterator<Item = &str> {
     let files = told.lines().filter_map(|line| line.split(' ').nth(1));
     let files = files.filter_map(|file| Some(file.split_once(DRIVERS)?.1));
     let names = files.filter_map(|file| file.rsplit('/').next()?.split('.').next());
-    // The part that they all share is no driver.
+    // `watchdog` is the core module that all drivers share.
     names.filter(|name| *name != "watchdog")
 }
 

@@ -1,4 +1,4 @@
-//! The versions in an OS image: its own, and those of Kubernetes and etcd.
+//! Reads the versions in an OS image: that of the OS, and those of the bundled Kubernetes and etcd.
 
 use std::path::Path;
 use std::str::FromStr;
@@ -7,12 +7,13 @@ use machine_config::KubernetesVersion;
 use machine_plan::minors::Image;
 use machine_plan::release::Version;
 
-/// This system's, where it says so. It is another one only after a boot.
+/// Returns the versions in the running image, if it records them. They change only with a reboot.
 pub fn own() -> Option<Image> {
     of(Path::new("/usr"))
 }
 
-/// That of a `/usr`. Images with one minor of each may name their Kubernetes alone.
+/// Reads the versions of the image that is mounted at `usr`. An image with a single minor version
+/// of each component may record only its Kubernetes version.
 pub(crate) fn of(usr: &Path) -> Option<Image> {
     let read = |path| std::fs::read_to_string(usr.join(path)).ok();
     let alone = || {
@@ -27,7 +28,7 @@ pub(crate) fn of(usr: &Path) -> Option<Image> {
         .or_else(alone)
 }
 
-/// The OS version that is running.
+/// Returns the running OS version.
 pub fn os_version() -> Version {
     setting(&os_release(), "IMAGE_VERSION")
 }

@@ -1,4 +1,5 @@
-//! The journal, read by `journalctl`: it alone knows every journal format.
+//! Reads the systemd journal through `journalctl`, the only reader that supports every journal
+//! format.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -10,54 +11,54 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
 
-/// The longest line of JSON; a longer one is passed over with a word.
+/// The maximum size in bytes of one JSON record. A larger record is replaced with a placeholder
+/// message.
 const LINE: usize = 256 * 1024;
 
-/// The longest message handed on, in bytes.
+/// The maximum length of a returned log message, in bytes.
 const MESSAGE: usize = 64 * 1024;
 
-/// What is kept of journalctl's complaints.
+/// How many bytes of `journalctl`'s stderr are kept for an error message.
 const COMPLAINT: u64 = 1024;
 
-/// The longest that a unit's last lines may take to find.
+/// The timeout for finding a unit's last log lines.
 const LAST: Duration = Duration::from_secs(10);
 
-/// How many of them are read: a fatal error may be followed by every thread's stack.
+/// How many of a unit's last lines are read. The number is large because a stack trace of every
+/// thread may follow a fatal error.
 const LAST_LINES: u32 = 200;
 
-/// Why there are no lines, or no more.
+/// A failure to start `journalctl` or to read its output.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The program did not start.
+    /// `journalctl` could not be started.
     #[error("cannot run {}: {source}", program.display())]
     Run {
-        /// Its path.
         program: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// It could not be listened to.
-    #[error("cannot read journalctl: {0}")]
+    /// Reading the output of `journalctl` failed.
+    #[error("cannot read the output of journalctl: {0}")]
     Read(std::io::Error),
-    /// It gave up, with these words: no such boot, unreadable journals.
+    /// `journalctl` failed with this message, for example because the boot does not exist or the
+    /// journal is unreadable.
     #[error("{0}")]
     Ended(String),
 }
 
-/// A record, as far as anybody here cares.
+/// The fields of a journal record that the agent uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Line {
-    /// Milliseconds since the epoch.
+    /// When the record was logged, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// The unit, or else who logged it.
+    /// The systemd unit, or the syslog identifier if the record has no unit.
     pub unit: String,
-    /// The text.
     pub message: String,
-    /// syslog's: 0 emergency to 7 debug.
+    /// The syslog priority, from 0 (emergency) to 7 (debug).
     pub priority: u32,
 }
 
-/// Where logs come from.
+/// Reads the systemd journal by running `journalctl`.
 #[derive(Debug, Clone)]
 pub struct Journal {
     program: PathBuf,
@@ -72,13 +73,13 @@ impl Default for Journal {
 }
 
 impl Journal {
-    /// With another program in its place.
+    /// Uses `program` instead of `journalctl`, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub fn with(program: PathBuf) -> Self {
         Self { program }
     }
 
-    /// What `journalctl` prints with these arguments.
+    /// Runs `journalctl` with these arguments and streams the records that it prints.
     pub fn run(
         &self,
         arguments: &[String],
@@ -88,7 +89,7 @@ impl Journal {
                 "--quiet",
                 "--no-pager",
                 "--output=json",
-                // Without it long messages come as null.
+                // Without `--all`, long messages are printed as null.
                 "--all",
                 "--output-fields=MESSAGE,PRIORITY,_SYSTEMD_UNIT,UNIT,SYSLOG_IDENTIFIER",
             ])
@@ -97,7 +98,7 @@ impl Journal {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // The caller hangs up, the stream is dropped, the program goes.
+            // When the client disconnects, the stream is dropped and `journalctl` is killed.
             .kill_on_drop(true)
             .spawn()
             .map_err(|source| JournalError::Run {
@@ -107,7 +108,7 @@ impl Journal {
         let output = child
             .stdout
             .take()
-            .ok_or_else(|| JournalError::Ended("journalctl is mute".to_owned()))?;
+            .ok_or_else(|| JournalError::Ended("cannot open the stdout of journalctl".to_owned()))?;
         let reader = Reader {
             child,
             output: BufReader::new(output),
@@ -118,7 +119,7 @@ impl Journal {
         }))
     }
 
-    /// Whether anything was ever logged of a unit.
+    /// Whether the journal has any record of the unit. Also returns `true` if the query fails.
     pub async fn knows(&self, unit: &str) -> bool {
         let arguments = ["--lines=1".to_owned(), format!("--unit={unit}")];
         let Ok(lines) = self.run(&arguments) else {
@@ -129,9 +130,9 @@ impl Journal {
         !matches!(first, Ok(None))
     }
 
-    /// The last lines that a unit's own processes logged in this boot, oldest first; where there
-    /// are none, what systemd said of it. Empty where they cannot be had in time: whoever asks has
-    /// worse to tell.
+    /// Returns the last lines that a unit's processes logged in this boot, oldest first, or
+    /// systemd's messages about the unit if there are none. Returns nothing on a failure or
+    /// timeout, because the caller has a more important problem to report.
     pub async fn last(&self, unit: &str) -> Vec<String> {
         for filter in [format!("_SYSTEMD_UNIT={unit}"), format!("--unit={unit}")] {
             let arguments = [
@@ -153,7 +154,8 @@ impl Journal {
     }
 }
 
-/// One line of bounded length, whatever the text holds.
+/// Converts text to a single line of at most `max_chars` characters, and appends an ellipsis if it
+/// was cut.
 pub fn clipped(text: &str, longest: usize) -> String {
     let one_line = text.trim().replace(|c: char| c.is_control(), " ");
     match one_line.char_indices().nth(longest) {
@@ -193,7 +195,7 @@ impl Reader {
                     if self.skip_line().await.is_err() {
                         self.ended = true;
                     }
-                    let message = format!("<a record of more than {LINE} bytes>");
+                    let message = format!("<omitted a journal record larger than {LINE} bytes>");
                     return Some(Ok(Line {
                         message,
                         ..Default::default()
@@ -231,7 +233,7 @@ impl Reader {
                 let complaint = String::from_utf8_lossy(&complaint);
                 let why = complaint.trim();
                 Some(JournalError::Ended(if why.is_empty() {
-                    format!("journalctl ended with {status}")
+                    format!("journalctl failed with {status}")
                 } else {
                     format!("journalctl: {why}")
                 }))
@@ -260,7 +262,8 @@ fn parse(line: &[u8]) -> Option<Line> {
     })
 }
 
-// A field is text; a list of bytes where it is not UTF-8; a list of those where it was given twice.
+// A field is a string, an array of bytes if it is not UTF-8, or an array of such values if it
+// occurs more than once.
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

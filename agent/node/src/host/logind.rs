@@ -1,4 +1,4 @@
-//! logind over D-Bus: the machine goes down.
+//! Reboots or powers off the machine through logind, over D-Bus.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use zbus_systemd::login1::ManagerProxy;
 
 use crate::host::systemd::Systemd;
 
-/// How long logind may take to say that this machine goes down. One that hangs must not keep a machine that
-/// has let go of everything from taking it back, nor its turn from the others.
+/// How long to wait for logind to accept the request. If logind hangs, the machine must be able to
+/// return to service and release the maintenance lock.
 const LOGIND: Duration = Duration::from_secs(30);
 
-/// Restarts the machine.
+/// Asks logind to reboot the machine.
 pub async fn reboot(systemd: &Systemd) -> Result<(), String> {
     let manager = manager(systemd).await?;
     let asked = tokio::time::timeout(LOGIND, manager.reboot(false)).await;
     asked_of_logind("reboot", asked)
 }
 
-/// Switches the machine off.
+/// Asks logind to power the machine off.
 pub async fn power_off(systemd: &Systemd) -> Result<(), String> {
     let manager = manager(systemd).await?;
     let asked = tokio::time::timeout(LOGIND, manager.power_off(false)).await;
@@ -38,7 +38,7 @@ fn asked_of_logind(
     match asked {
         Ok(said) => said.map_err(|e| format!("cannot {what} this machine: {e}")),
         Err(_) => Err(format!(
-            "cannot {what} this machine: logind has not answered within {} s",
+            "cannot {what} this machine: logind did not respond within {} s",
             LOGIND.as_secs()
         )),
     }

@@ -1,17 +1,18 @@
-//! How long programs have waited for the machine, by the kernel's count.
+//! Reads the kernel's pressure stall information (PSI): how long tasks have waited for CPU, I/O and
+//! memory.
 
-/// Of one resource, in seconds since the boot.
+/// The total time that tasks have waited for one resource since boot.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pressure {
-    /// "cpu", "io" or "memory".
+    /// The resource's name: `cpu`, `io` or `memory`.
     pub resource: &'static str,
-    /// While something waited.
+    /// The seconds during which at least one task waited (PSI `some`).
     pub waiting: f64,
-    /// While everything did.
+    /// The seconds during which all non-idle tasks waited (PSI `full`).
     pub stalled: f64,
 }
 
-/// Of all resources that this kernel counts.
+/// Reads the pressure of each resource that this kernel tracks.
 pub fn read() -> Vec<Pressure> {
     let of = |resource| {
         let text = std::fs::read_to_string(format!("/proc/pressure/{resource}")).ok()?;
@@ -20,7 +21,8 @@ pub fn read() -> Vec<Pressure> {
     ["cpu", "io", "memory"].into_iter().filter_map(of).collect()
 }
 
-/// `some avg10=0.00 avg60=0.00 avg300=0.00 total=123456`, and the same for `full`, in microseconds.
+/// Parses lines such as `some avg10=0.00 avg60=0.00 avg300=0.00 total=123456`, and the same for
+/// `full`. The totals are in microseconds.
 fn understood(resource: &'static str, text: &str) -> Option<Pressure> {
     let total = |word: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(word))?;
@@ -30,7 +32,7 @@ fn understood(resource: &'static str, text: &str) -> Option<Pressure> {
     Some(Pressure {
         resource,
         waiting: total("some ")?,
-        // Not every kernel has it for processors.
+        // Some kernels have no `full` line for the CPU.
         stalled: total("full ").unwrap_or_default(),
     })
 }

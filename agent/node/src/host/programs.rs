@@ -1,4 +1,4 @@
-//! Programs that know partition tables and file systems.
+//! Runs external commands, such as partitioning and file system tools, with a timeout.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use anyhow::{Context, bail};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// What a program prints. Its last complaint is the error.
+/// Runs a command with `input` on stdin and returns its stdout. If the command fails, the error is
+/// the last line of its stderr.
 pub async fn run(
     program: &str,
     arguments: &[&str],
@@ -24,24 +25,24 @@ pub async fn run(
         .with_context(|| format!("cannot run {program}"))?;
     let told = async {
         if let Some(mut stdin) = child.stdin.take() {
-            // One that does not read has its reasons, and says them.
+            // If the command does not read its input, it reports the cause on stderr.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await
     };
     let output = tokio::time::timeout(limit, told)
         .await
-        .with_context(|| format!("{program} has not ended after {} s", limit.as_secs()))?
-        .with_context(|| format!("cannot hear {program}"))?;
+        .with_context(|| format!("{program} did not finish within {} s", limit.as_secs()))?
+        .with_context(|| format!("cannot read the output of {program}"))?;
     if !output.status.success() {
         let complaint = String::from_utf8_lossy(&output.stderr);
         let last = complaint.lines().rfind(|line| !line.trim().is_empty());
-        bail!("{program}: {}", last.unwrap_or("it failed without a word"));
+        bail!("{program}: {}", last.unwrap_or("failed without an error message"));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// What a program prints, however it ends.
+/// Runs a command and returns its stdout, regardless of its exit status.
 pub async fn heard(program: &str, arguments: &[&str], limit: Duration) -> anyhow::Result<String> {
     let mut command = Command::new(program);
     command

@@ -1,4 +1,4 @@
-//! systemd over D-Bus: unit state, jobs and their results.
+//! A D-Bus client for systemd: reads unit states, and runs jobs and waits for their results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use zbus_systemd::systemd1::{ManagerProxy, ServiceProxy};
 
 use crate::NodeError;
 
-/// What the manager lists of a unit.
+/// One unit as returned by systemd's `ListUnitsByNames`.
 struct Listed {
     name: String,
     active: String,
@@ -22,18 +22,18 @@ struct Listed {
     has_job: bool,
 }
 
-/// The longest a start job may take: systemd's own default is 90 s, and it
-/// reports the job's result itself.
+/// How long to wait for a job. This exceeds systemd's default timeout of 90 s, so that systemd
+/// normally reports the result itself.
 const JOB: Duration = Duration::from_secs(180);
 
-/// Below this are the objects of units.
+/// The D-Bus object path under which systemd publishes units.
 const UNITS: &str = "/org/freedesktop/systemd1/unit";
 
-/// The longest that connecting to the bus may take.
+/// The timeout for connecting to the system bus.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// The manager, over a connection that is made when it is needed and made anew
-/// when it was lost: the bus comes up beside us and may go away.
+/// A client for the systemd manager. It connects on first use and reconnects when needed, because
+/// the bus starts in parallel with the agent and may restart.
 #[derive(Clone)]
 pub struct Systemd {
     connection: Arc<Mutex<Option<zbus::Connection>>>,
@@ -50,7 +50,7 @@ impl Default for Systemd {
 }
 
 impl Systemd {
-    /// On an open connection; tests bring their own.
+    /// Uses an existing connection, for tests.
     #[cfg(test)]
     pub async fn on(connection: zbus::Connection) -> zbus::Result<Self> {
         ManagerProxy::new(&connection).await?.subscribe().await?;
@@ -60,7 +60,7 @@ impl Systemd {
         })
     }
 
-    /// The connection; a lost one is replaced.
+    /// Returns the connection to the system bus, and reconnects if it was closed.
     pub(crate) async fn connection(&self) -> zbus::Result<zbus::Connection> {
         let mut slot = self.connection.lock().await;
         if let Some(open) = slot.as_ref().filter(|c| !c.is_closed()) {
@@ -69,27 +69,27 @@ impl Systemd {
         *slot = None;
         let connect = async {
             let connection = zbus::Connection::system().await?;
-            // Without it the manager sends no signals.
+            // systemd sends signals only to subscribers.
             ManagerProxy::new(&connection).await?.subscribe().await?;
             Ok(connection)
         };
         let connected = tokio::time::timeout(CONNECT, connect).await;
         let connection = connected.unwrap_or_else(|_| {
-            let silent = format!("the system bus is silent for {} s", CONNECT.as_secs());
+            let silent = format!("the system bus did not respond within {} s", CONNECT.as_secs());
             Err(zbus::Error::Failure(silent))
         })?;
         *slot = Some(connection.clone());
         Ok(connection)
     }
 
-    /// The state of one unit.
+    /// Returns the state of one unit, or `Absent` if systemd does not know the unit.
     pub async fn unit(&self, name: &str) -> Probe<UnitSeen> {
         let seen = self.units(&[name]).await.pop();
         seen.unwrap_or(Probe::Absent)
     }
 
-    /// The states of units, in their order. One call for all: each costs the manager, the bus and us a
-    /// turn on the processor, which is most of what a look costs.
+    /// Returns the states of the named units, in the same order. They are listed in one call,
+    /// because D-Bus round trips take most of the CPU time of a reconcile pass.
     pub async fn units(&self, names: &[&str]) -> Vec<Probe<UnitSeen>> {
         let listed = match self.list(names).await {
             Ok(listed) => listed,
@@ -107,7 +107,7 @@ impl Systemd {
         .await
     }
 
-    // What systemd does not know is left out.
+    // Units that systemd does not know are omitted.
     async fn list(&self, names: &[&str]) -> zbus::Result<Vec<Listed>> {
         let names = names.iter().map(|&name| name.to_owned()).collect();
         let units = self.manager().await?.list_units_by_names(names).await?;
@@ -128,8 +128,8 @@ impl Systemd {
             .cache_properties(zbus::proxy::CacheProperties::No)
             .build()
             .await?;
-        // One that runs has no result yet; how often it was started again tells that it is not well. One that has
-        // done its work and stays active has.
+        // A running unit has no result yet, and only its restart count shows trouble. A oneshot
+        // unit that has exited and remains active does have a result.
         let (result, exit_status) = match (listed.active.as_str(), listed.sub.as_str()) {
             ("active", sub) if sub != "exited" => (String::from("success"), 0),
             _ => (service.result().await?, service.exec_main_status().await?),
@@ -144,13 +144,13 @@ impl Systemd {
         })
     }
 
-    /// Whether it stops everything, as it does before the machine goes down: nothing can be started then.
+    /// Whether systemd is shutting the machine down. No unit can be started then.
     pub async fn stops_all(&self) -> bool {
         let state = async { self.manager().await?.system_state().await };
         state.await.is_ok_and(|state| state == "stopping")
     }
 
-    /// Has systemd read its unit files again.
+    /// Reloads systemd's unit files, like `systemctl daemon-reload`.
     pub async fn reload_manager(&self) -> Result<(), NodeError> {
         let reload = async { self.manager().await?.reload().await };
         reload
@@ -158,10 +158,10 @@ impl Systemd {
             .map_err(|e| error("reload", "systemd", e.to_string()))
     }
 
-    /// Clears a failed state and starts a unit.
+    /// Clears a unit's failed state, starts the unit and waits for the job to finish.
     pub async fn start(&self, unit: &str) -> Result<(), NodeError> {
         if let Ok(manager) = self.manager().await {
-            // Fails for a unit that has not failed; the start says the rest.
+            // This fails if the unit is not in the failed state. The start reports any real error.
             let _ = manager.reset_failed_unit(unit.to_owned()).await;
         }
         self.job("start", unit).await
@@ -172,17 +172,18 @@ impl Systemd {
         self.start_irreversibly("reboot.target").await
     }
 
-    /// In the usual mode, a later start of any service would cancel a shutdown halfway, and leave the machine without its API.
+    /// Starts a unit with a job that cannot be replaced. In the default mode, a later start of any
+    /// service would cancel a shutdown halfway and leave the machine without its API.
     async fn start_irreversibly(&self, unit: &str) -> Result<(), NodeError> {
         self.job_in_mode("start", unit, "replace-irreversibly")
             .await
     }
 
-    /// Has a unit started, and does not wait for the job's end: for one that takes its time.
+    /// Starts a long-running unit without waiting for the job to finish.
     pub async fn begin(&self, unit: &str) -> Result<(), NodeError> {
         let asked = async {
             let manager = self.manager().await?;
-            // Fails for a unit that has not failed; the start says the rest.
+            // This fails if the unit is not in the failed state. The start reports any real error.
             let _ = manager.reset_failed_unit(unit.to_owned()).await;
             let (unit, mode) = (unit.to_owned(), "replace".to_owned());
             manager.start_unit(unit, mode).await
@@ -191,8 +192,8 @@ impl Systemd {
         asked.map_err(|e| error("start", unit, e.to_string()))
     }
 
-    /// Whether a oneshot that was begun is over. Its state alone does not tell: it is inactive, too, while its job waits in
-    /// systemd's queue. What cannot be asked is not over.
+    /// Whether a started oneshot unit has finished. This also checks for a queued job, because the
+    /// unit is inactive while its job waits. Returns `false` if systemd cannot be queried.
     pub async fn has_ended(&self, unit: &str) -> bool {
         let at_work = |unit: &Listed| unit.has_job || unit.active == "activating";
         let listed = self.list(&[unit]).await;
@@ -204,25 +205,25 @@ impl Systemd {
         self.job("restart", unit).await
     }
 
-    /// Whether a unit has just ended, and is about to be started again.
+    /// Whether a unit has just exited and systemd is about to restart it.
     pub async fn starts_again(&self, unit: &str) -> bool {
         let seen = self.unit(unit).await;
         seen.seen()
             .is_some_and(|unit| unit.sub_state.starts_with("auto-restart"))
     }
 
-    /// Reloads a unit, or starts it if it does not run.
+    /// Reloads a unit, or starts it if it is not running.
     pub async fn reload(&self, unit: &str) -> Result<(), NodeError> {
         self.job("reload", unit).await
     }
 
-    /// Stops a unit; one that does not run is stopped.
+    /// Stops a unit. Succeeds if the unit is not running.
     pub async fn stop(&self, unit: &str) -> Result<(), NodeError> {
         self.job("stop", unit).await
     }
 
-    /// The names of units whose state may matter now: those whose job has ended,
-    /// and those that failed, which no job announces. Ends with the connection.
+    /// Streams the names of units whose job has finished or that have failed, which can happen
+    /// without a job. The stream ends when the connection closes.
     pub async fn changes(&self) -> zbus::Result<impl futures_util::Stream<Item = String> + use<>> {
         let jobs = self.manager().await?.receive_job_removed().await?;
         let ended = jobs.filter_map(|signal| async move { Some(signal.args().ok()?.unit.clone()) });
@@ -252,8 +253,8 @@ impl Systemd {
         let fail = |why: String| error(operation, unit, why);
         let queued = async {
             let manager = self.manager().await?;
-            // Listened for before the job exists: a quick one may be gone before
-            // the call returns.
+            // Subscribe before creating the job, because a quick job may finish before the call
+            // returns.
             let finished = manager.receive_job_removed().await?;
             let (name, mode) = (unit.to_owned(), mode.to_owned());
             let job = match operation {
@@ -278,10 +279,10 @@ impl Systemd {
         .await;
         match result {
             Ok(Some(result)) if result == "done" => Ok(()),
-            Ok(Some(result)) => Err(fail(format!("the job's result is {result}"))),
-            Ok(None) => Err(fail("the bus went away before the job ended".to_owned())),
+            Ok(Some(result)) => Err(fail(format!("the systemd job finished with result {result}"))),
+            Ok(None) => Err(fail("the D-Bus connection closed before the systemd job finished".to_owned())),
             Err(_) => Err(fail(format!(
-                "the job did not end within {} s",
+                "the systemd job did not finish within {} s",
                 self.patience.as_secs()
             ))),
         }
@@ -303,7 +304,8 @@ fn error(operation: &'static str, unit: &str, why: String) -> NodeError {
     }
 }
 
-// Units change all the time; only a failure is news that no job's end brings.
+// Unit properties change constantly. Only a failure matters here, because the end of a job
+// announces every other relevant change.
 fn failed_unit(message: &Message) -> Option<String> {
     let body = message.body();
     let (_, changed, _): (
@@ -321,8 +323,8 @@ fn failed_unit(message: &Message) -> Option<String> {
     (state == "failed").then(|| unit_name(label)).flatten()
 }
 
-// In an object's path every byte but letters and digits is written as `_` and
-// two hexadecimal digits.
+// In a D-Bus object path, every byte except letters and digits is escaped as `_` and two
+// hexadecimal digits.
 fn unit_name(label: &str) -> Option<String> {
     let mut name = Vec::with_capacity(label.len());
     let mut rest = label.as_bytes();

@@ -7,14 +7,14 @@ use crate::facts;
 use crate::ledger::Entry;
 use crate::probe::limited;
 
-/// As whom, and where, this machine asks the cluster's API.
+/// Returns the credentials and the API server that this machine uses with the given config.
 pub fn access(entry: &Entry) -> ClusterAccess {
     let config = &entry.bundle.config;
     ClusterAccess::new(config, facts::look(config).node_ip)
 }
 
-/// The same for a machine that goes down, whose pods are another API server's business where its own is not
-/// ready: one that only joins has none.
+/// Returns the access with which to drain this machine. A control plane uses the cluster's endpoint
+/// if its own API server is not ready, for example because it is still joining.
 pub async fn access_going_down(entry: &Entry) -> ClusterAccess {
     let (own, config) = (access(entry), &entry.bundle.config);
     if !config.role().is_control_plane() {

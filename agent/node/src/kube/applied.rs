@@ -1,4 +1,5 @@
-//! Objects that we have in the cluster: how they come, whose they are, and how they go.
+//! Applies and removes the Kubernetes objects that the agent manages, and decides whether an object
+//! still belongs to the agent.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +15,23 @@ use super::resource::Resources;
 use super::wanted::Wanted;
 use super::{ClusterAccess, Error, Kube, NodeError};
 
-/// Who owns the fields that we apply.
+/// The field manager name that the agent uses for server-side apply.
 pub const MANAGER: &str = "machined";
 
-/// What tools leave on an object that they look after, where they do not say so by server-side apply.
+/// The annotations that mark an object as managed by a tool that does not use server-side apply.
 const OTHERS_MARKS: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "meta.helm.sh/release-name",
 ];
 
+/// A Kubernetes object, reduced to the metadata that shows who manages it.
 #[derive(Deserialize)]
 pub struct OwnedObject {
     metadata: Owned,
 }
 
 impl OwnedObject {
-    /// Whether it is what we applied.
+    /// Whether the agent applied this object and no other manager has taken it over.
     pub fn is_ours(&self) -> bool {
         self.metadata.is_ours()
     }
@@ -44,12 +46,13 @@ struct Owned {
     common: Metadata,
 }
 
-/// Who has written some of an object's fields.
+/// One entry of an object's `managedFields`.
 #[derive(Deserialize)]
 struct FieldManager {
     manager: String,
     operation: String,
-    /// Controllers tell of an object's state by these.
+    /// The subresource that was written, such as `status`, which controllers update. Empty for the
+    /// object itself.
     #[serde(default)]
     subresource: String,
     #[serde(default)]
@@ -57,7 +60,8 @@ struct FieldManager {
 }
 
 impl Owned {
-    /// Whether it is what we applied: nobody else applies it or, where what others change is theirs, has changed it.
+    /// Whether the agent applied the object and nobody else applies it. If the object is annotated
+    /// to keep others' changes, any other write also takes it over.
     fn is_ours(&self) -> bool {
         let annotations = &self.common.annotations;
         let kept = annotations.get(IF_CHANGED).is_some_and(|word| word == KEEP);
@@ -75,7 +79,8 @@ impl Owned {
 }
 
 impl Owned {
-    /// Whether we have not applied it since then, and nobody has changed it by kubectl.
+    /// Whether the agent has not applied the object since `since_ms`, and nobody has changed it
+    /// with kubectl.
     fn was_ours_alone(&self, since_ms: i64) -> bool {
         let later = |by: &FieldManager| {
             let time = by.time.parse::<jiff::Timestamp>();
@@ -89,9 +94,12 @@ impl Owned {
 }
 
 impl Kube {
-    /// Server-side apply, in order, of what is not the cluster's own by now. One that is refused costs none of the others;
-    /// the first is told. What others have changed is as it was again, unless the object says that it stays. What is there of a later
-    /// release stays too; `release` is this one, once it has proved itself.
+    /// Applies the objects in order with server-side apply, except those that the cluster has taken
+    /// over. If an object is rejected, the rest are still applied and the first error is returned.
+    ///
+    /// Changes by others are reverted unless the object is annotated to keep them. Objects from a
+    /// newer release are left alone. `release` is the running release, once it has passed its
+    /// health checks.
     pub async fn apply(
         &self,
         access: &ClusterAccess,
@@ -114,7 +122,8 @@ impl Kube {
             };
             match Box::pin(wanted.apply(object)).await {
                 Ok(now) => applied.extend(now.map(|now| (object_key(object), Some(now)))),
-                // 429 and 5xx are no word about this one. The definition of a kind may be among those that come.
+                // Continue only after errors that are specific to this object, which 429 and 5xx
+                // are not. An unknown kind may be defined by a later object.
                 Err(
                     why @ (Error::UnknownKind { .. }
                     | Error::Refused {
@@ -143,7 +152,7 @@ impl Kube {
         done.map_err(|e| fail(e.to_string()))
     }
 
-    /// Takes away, in order, what is there of these and still ours.
+    /// Deletes, in order, those of the objects that exist and are still managed by the agent.
     pub async fn take_away(
         &self,
         access: &ClusterAccess,
@@ -153,8 +162,8 @@ impl Kube {
         self.remove(access, all).await
     }
 
-    /// The same for what the user's earlier configs brought. What people have changed since is theirs, and what would take more with it
-    /// is for them to delete.
+    /// Deletes objects that an earlier config applied and the active config omits. Keeps an object
+    /// that a user has changed since, or whose deletion would also delete other objects or data.
     pub async fn take_left_out(
         &self,
         access: &ClusterAccess,
@@ -169,7 +178,8 @@ impl Kube {
         access: &ClusterAccess,
         objects: Vec<(&Value, Option<&LeftOut>)>,
     ) -> Result<(), NodeError> {
-        // First: what is remembered, and not there, would be missed by nobody who wants it again.
+        // Update the record first. Otherwise a deleted object could stay recorded as applied, and
+        // would not be created when it is wanted again.
         let gone = |(object, _): &(&Value, _)| (object_key(object), None);
         let gone: Vec<_> = objects.iter().map(gone).collect();
         self.remember(access, &gone, None).await?;
@@ -178,7 +188,7 @@ impl Kube {
             let fail = failed("remove", object);
             let client = self.client(access).map_err(&fail)?;
             let path = match resources.path(&client, object).await {
-                // Its definition is gone, and it went with that.
+                // The CRD was deleted, and the object with it.
                 Err(Error::UnknownKind { .. }) if left_out.is_some() => continue,
                 path => path.map_err(|e| fail(e.to_string()))?,
             };
@@ -187,17 +197,17 @@ impl Kube {
                 seen => seen.map_err(|e| fail(e.to_string()))?.metadata,
             };
             if !seen.is_ours() || left_out.is_some_and(|one| !seen.was_ours_alone(one.since_ms)) {
-                tracing::info!("left {}: it is somebody else's", object_name(object));
+                tracing::info!("did not delete {}: someone else now manages it", object_name(object));
                 continue;
             }
             if left_out.is_some_and(LeftOut::holds_others) {
                 tracing::warn!(
-                    "left {}, though the config has it no longer: others' objects or data would go with it; kubectl deletes it",
+                    "did not delete {}, although it was removed from the config, because that would also delete other objects or data; delete it with kubectl",
                     object_name(object)
                 );
                 continue;
             }
-            // Of the object as it was seen: whoever takes it over meanwhile has it.
+            // The preconditions keep the object if someone takes it over after it was read.
             let as_seen = json!({ "preconditions": {
                 "uid": seen.common.uid,
                 "resourceVersion": seen.common.resource_version,

@@ -1,4 +1,5 @@
-//! HTTP with one API server: just what this machine asks of it.
+//! A minimal HTTP client for one Kubernetes API server, with only the requests that the agent
+//! needs.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,23 +18,24 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connector::{Connector, Sender};
 use super::error::Error;
 
-/// The longest that an answer may take.
+/// The timeout for a request.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// How long a watch goes on, as the API server is asked to end it.
+/// How long the API server is asked to keep a watch open (`timeoutSeconds`).
 const WATCH: Duration = Duration::from_secs(290);
 
-/// What it may be late with that.
+/// How long after [`WATCH_DURATION`] the client waits for the API server to close the watch.
 const LATE: Duration = Duration::from_secs(30);
 
-/// The API server closes connections that were idle for 90 s: one that is about to be closed is
-/// not asked on.
+/// How long an idle connection is reused. The API server closes connections after 90 s of
+/// inactivity.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// As many as a look asks on at once.
+/// The size of the connection pool, which matches the number of concurrent requests in a reconcile
+/// pass.
 const MOST_IDLE: usize = 4;
 
-/// Connections to one API server, kept for the next question.
+/// An HTTP client for one API server. It keeps idle connections for reuse.
 #[derive(Clone)]
 pub struct KubeClient(Arc<Inner>);
 
@@ -42,7 +44,7 @@ struct Inner {
     idle: Mutex<Vec<(Instant, Sender)>>,
 }
 
-/// What a patch is, for the API server.
+/// The type of a PATCH request, which selects its content type.
 #[derive(Debug, Clone, Copy)]
 pub enum Patch {
     /// Server-side apply.
@@ -51,13 +53,14 @@ pub enum Patch {
     Merge,
 }
 
-/// A change that a watch tells of.
+/// One event from a Kubernetes watch.
 #[derive(Debug, Deserialize)]
 pub struct WatchEvent<T> {
-    /// ADDED, MODIFIED, DELETED, or something that is no change.
+    /// The event type: `ADDED`, `MODIFIED`, `DELETED`, or a type that is not a change, such as
+    /// `BOOKMARK`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// As it is now.
+    /// The object's state after the change.
     pub object: T,
 }
 
@@ -80,7 +83,8 @@ struct Cause {
     message: String,
 }
 
-/// What was made has a `status` with fields, where it has one.
+/// The start of a `Status` response. A created object does not parse as this, because its `status`
+/// is absent or not a string.
 #[derive(Deserialize)]
 struct StatusHead {
     status: String,
@@ -89,23 +93,23 @@ struct StatusHead {
 }
 
 impl KubeClient {
-    /// No connection is made before the first question.
+    /// Creates a client. It does not connect until the first request.
     pub fn new(connector: Connector) -> Self {
         let idle = Mutex::default();
         Self(Arc::new(Inner { connector, idle }))
     }
 
-    /// What is there.
+    /// Sends a GET request and parses the JSON response.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         parsed(&self.ask(Method::GET, path, None).await?)
     }
 
-    /// Whether it answers as it should, whatever it says.
+    /// Sends a GET request and checks only that the status is successful.
     pub async fn check(&self, path: &str) -> Result<(), Error> {
         self.ask(Method::GET, path, None).await.map(drop)
     }
 
-    /// Changes what is there.
+    /// Sends a PATCH request of the given type.
     pub async fn patch(&self, path: &str, patch: Patch, body: &Value) -> Result<(), Error> {
         let kind = match patch {
             Patch::Apply => "application/apply-patch+yaml",
@@ -115,30 +119,31 @@ impl KubeClient {
         asked.await.map(drop)
     }
 
-    /// Makes something.
+    /// Sends a POST request to create an object.
     pub async fn post(&self, path: &str, body: &Value) -> Result<(), Error> {
         let asked = self.ask(Method::POST, path, Some(("application/json", body)));
         let answer = asked.await?;
-        // An eviction that fails under two disruption budgets is "created", and this is what became of it.
+        // An eviction of a pod with two PodDisruptionBudgets returns 201 Created, and reports the
+        // failure only in the body.
         match serde_json::from_slice::<StatusHead>(&answer) {
             Ok(StatusHead { status, code }) if status == "Failure" => Err(refusal(code, &answer)),
             _ => Ok(()),
         }
     }
 
-    /// Takes away what is there.
+    /// Sends a DELETE request for the object at `path`.
     pub async fn delete(&self, path: &str) -> Result<(), Error> {
         self.ask(Method::DELETE, path, None).await.map(drop)
     }
 
-    /// The same on conditions: what DeleteOptions say.
+    /// Sends a DELETE request with `DeleteOptions`, such as preconditions.
     pub async fn delete_if(&self, path: &str, options: &Value) -> Result<(), Error> {
         let asked = self.ask(Method::DELETE, path, Some(("application/json", options)));
         asked.await.map(drop)
     }
 
-    /// Every change of a list, or of what a query chooses of it, since a version, until the API server
-    /// or the connection ends it.
+    /// Streams the changes to a collection since resource version `version`, until the API server
+    /// or the connection ends the watch. `list` may include a query.
     pub async fn watch<T: DeserializeOwned>(
         &self,
         list: &str,
@@ -212,8 +217,8 @@ impl KubeClient {
             .map_err(|e| Error::Unreadable(e.to_string()))
     }
 
-    // On a kept connection, or a new one if none is left that works: the API server may have ended
-    // them all. Nothing is asked here that may not be asked twice.
+    // Sends on a pooled connection, or on a new one if the API server has closed them all. Every
+    // request of this client is safe to send twice.
     async fn send(
         &self,
         request: Request<Full<Bytes>>,
@@ -244,12 +249,12 @@ impl KubeClient {
     }
 }
 
-/// An answer that comes line by line.
+/// Reads a streamed response body line by line.
 struct Lines {
     body: Incoming,
     read: Vec<u8>,
     until: Instant,
-    /// Without it the connection would end.
+    /// Held only to keep the connection open.
     _sender: Sender,
 }
 
@@ -276,10 +281,10 @@ fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(body).map_err(|e| Error::Unreadable(e.to_string()))
 }
 
-// Readiness and what stands before the API answer in plain text.
+// The body can be plain text, as from `/readyz` or from a proxy in front of the API server.
 fn refusal(code: u16, body: &[u8]) -> Error {
     let status = serde_json::from_slice(body).map(|status: Refusal| {
-        // Which disruption budget it is stands there alone.
+        // Only the causes name the PodDisruptionBudget that blocks an eviction.
         let causes = status.details.causes.iter();
         let causes = causes.filter(|cause| code == 429 && !cause.message.is_empty());
         causes.fold(status.message, |said, cause| {
@@ -290,7 +295,7 @@ fn refusal(code: u16, body: &[u8]) -> Error {
     Error::Refused { code, message }
 }
 
-/// One part of a path, or of a query, whatever is in it.
+/// Percent-encodes text for use as a path segment or a query value.
 pub fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {

@@ -1,4 +1,5 @@
-//! One API server and how to get in: where it listens, whom to believe, what to show.
+//! Opens TLS connections to one API server, given its address, its CA and an optional client
+//! certificate.
 
 use std::io;
 use std::sync::Arc;
@@ -18,20 +19,21 @@ use tokio_rustls::TlsConnector;
 
 use super::error::Error;
 
-/// The longest that connecting may take, the handshake included.
+/// The timeout for connecting, including the TLS handshake.
 const CONNECT: Duration = Duration::from_secs(5);
 
-/// A peer that is gone is noticed after about a minute: first asked after this long,
+/// The idle time before the first TCP keepalive probe. With the two settings below, a dead peer is
+/// detected after about a minute.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
-/// then so often,
+/// The interval between TCP keepalive probes.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// and given up after so many questions without an answer.
+/// The number of unanswered TCP keepalive probes after which the connection is closed.
 const KEEPALIVE_COUNT: u32 = 3;
 
-/// Asks on one connection.
+/// The handle that sends requests on one HTTP connection.
 pub type Sender = SendRequest<Full<Bytes>>;
 
-/// Where, and as whom.
+/// The address and the TLS settings with which to connect to one API server.
 pub struct Connector {
     host: String,
     port: u16,
@@ -39,16 +41,17 @@ pub struct Connector {
     tls: TlsConnector,
 }
 
-/// A client certificate and its key.
+/// A TLS client certificate and its private key.
 pub struct ClientIdentity {
-    /// PEM, the chain.
+    /// The certificate chain, in PEM format.
     pub certificate: String,
-    /// PEM.
+    /// The private key, in PEM format.
     pub key: Secret,
 }
 
 impl Connector {
-    /// To a server that this authority vouches for, with nothing or a certificate to show.
+    /// Creates a connector that verifies the server against `ca_pem`, and presents `identity` if it
+    /// is given.
     pub fn new(
         host: &str,
         port: u16,
@@ -56,7 +59,7 @@ impl Connector {
         identity: Option<&ClientIdentity>,
     ) -> Result<Self, String> {
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| format!("{host} is neither a name nor an address"))?;
+            .map_err(|_| format!("{host} is not a valid DNS name or IP address"))?;
         let config = tls(authority, identity)?;
         Ok(Self {
             host: host.to_owned(),
@@ -66,7 +69,7 @@ impl Connector {
         })
     }
 
-    /// What a request says of where it goes.
+    /// Returns `host:port` for the HTTP `Host` header, with an IPv6 address in brackets.
     pub fn authority(&self) -> String {
         match self.name {
             ServerName::IpAddress(rustls_pki_types::IpAddr::V6(_)) => {
@@ -76,7 +79,7 @@ impl Connector {
         }
     }
 
-    /// A new connection. It ends when nobody can ask on it any more.
+    /// Opens a new connection, which closes when the returned sender is dropped.
     pub async fn open(&self) -> Result<Sender, Error> {
         let stream = async {
             let tcp = TcpStream::connect((self.host.as_str(), self.port)).await?;
@@ -87,26 +90,26 @@ impl Connector {
         let stream = match tokio::time::timeout(CONNECT, stream).await {
             Ok(stream) => stream.map_err(Error::Connect)?,
             Err(_) => {
-                let why = format!("no connection within {} s", CONNECT.as_secs());
+                let why = format!("connection timed out after {} s", CONNECT.as_secs());
                 return Err(Error::Connect(io::Error::new(io::ErrorKind::TimedOut, why)));
             }
         };
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(async move {
-            // Whoever asks on it is told why it ended.
+            // The sender receives any connection error.
             let _ = connection.await;
         });
         Ok(sender)
     }
 }
 
-/// TLS 1.3 to who has a certificate of this authority.
+/// Builds a TLS 1.3 client config that trusts only the CA certificates in `ca_pem`.
 pub fn tls(authority: &str, identity: Option<&ClientIdentity>) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(authority.as_bytes()) {
-        let root = root.map_err(|e| format!("the authority's certificate: {e}"))?;
+        let root = root.map_err(|e| format!("cannot parse the CA certificate: {e}"))?;
         let added = roots.add(root);
-        added.map_err(|e| format!("the authority's certificate: {e}"))?;
+        added.map_err(|e| format!("invalid CA certificate: {e}"))?;
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -118,16 +121,16 @@ pub fn tls(authority: &str, identity: Option<&ClientIdentity>) -> Result<ClientC
     let chain = CertificateDer::pem_slice_iter(identity.certificate.as_bytes());
     let chain: Vec<_> = chain
         .collect::<Result<_, _>>()
-        .map_err(|e| format!("the client certificate: {e}"))?;
+        .map_err(|e| format!("cannot parse the client certificate: {e}"))?;
     let key = PrivateKeyDer::from_pem_slice(identity.key.expose().as_bytes())
-        .map_err(|e| format!("the client's key: {e}"))?;
+        .map_err(|e| format!("cannot parse the client key: {e}"))?;
     builder
         .with_client_auth_cert(chain, key)
-        .map_err(|e| format!("the client certificate and its key: {e}"))
+        .map_err(|e| format!("cannot use the client certificate with its key: {e}"))
 }
 
-// A machine that loses its power says nothing, and a watch waits for as long as
-// nothing is said.
+// A server that loses power does not close its connections, so without keepalives a watch would
+// keep waiting.
 fn keep_alive(tcp: &TcpStream) -> io::Result<()> {
     use rustix::net::sockopt;
     sockopt::set_socket_keepalive(tcp, true)?;
@@ -137,7 +140,8 @@ fn keep_alive(tcp: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// The host without brackets, and the port, of `https://host:port`.
+/// Splits `https://host:port` into the host, without brackets, and the port. The port defaults to
+/// 443.
 pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     let url: http::Uri = url.parse().ok()?;
     if url.scheme_str() != Some("https") || !matches!(url.path(), "" | "/") {

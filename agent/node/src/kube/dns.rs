@@ -1,10 +1,10 @@
-//! Whether pods can resolve names.
+//! Checks whether cluster DNS is ready on this node.
 
 use machine_plan::observed::Probe;
 
 use super::{KubeClient, List, Pod, escaped};
 
-/// Whether CoreDNS answers on this node, by kubelet's own probe.
+/// Checks whether a CoreDNS pod on this node passes its readiness probe.
 pub(super) async fn answers(client: &KubeClient, node: &str) -> Probe<()> {
     let (which, here) = ("k8s-app=kube-dns", format!("spec.nodeName={node}"));
     let path = format!(

@@ -15,16 +15,16 @@ use crate::boot;
 use crate::kube::cordon::MARK;
 use crate::kube::{Error, KubeClient, List, NODES, NodeObject, Patch, eviction_version, node_path};
 
-/// Between looks at who is still there: evictions that a disruption budget
-/// holds back are asked for again.
+/// The delay between drain passes. Each pass retries the evictions that a PodDisruptionBudget
+/// blocked.
 const EVICTION_RETRY: Duration = Duration::from_secs(1);
 
-/// The longest that one pass may take.
+/// The timeout for one drain pass.
 const PASS: Duration = Duration::from_secs(60);
 
-const ONLY_NODE: &str = "there is no other node to take the pods";
+const ONLY_NODE: &str = "the cluster has no other node that could run the pods";
 
-/// Takes back what [`drain`] did to the node.
+/// Uncordons the node and removes the annotation that [`drain`] added.
 pub async fn uncordon(client: Result<KubeClient, String>, name: &str) -> Result<(), NodeError> {
     let fail = |why: String| NodeError::Kube {
         operation: "uncordon",
@@ -40,7 +40,7 @@ pub async fn uncordon(client: Result<KubeClient, String>, name: &str) -> Result<
     patched.map_err(|e| fail(e.to_string()))
 }
 
-/// Runs a whole drain, and returns when the drain is over.
+/// Cordons the node and evicts its pods. Returns when the drain has ended.
 pub async fn drain(
     client: Result<KubeClient, String>,
     name: &str,
@@ -67,7 +67,7 @@ pub async fn preview(
     if let Err(reason) = drainable(&nodes, name) {
         return Ok(DrainPreview {
             pods: Vec::new(),
-            warnings: vec![format!("the node is not drained: {reason}")],
+            warnings: vec![format!("the node would not be drained: {reason}")],
         });
     }
     let pods = pods::list(client, name).await.map_err(|e| e.to_string())?;
@@ -79,16 +79,16 @@ pub async fn preview(
     })
 }
 
-/// The result of a dry run.
+/// The result of a dry run of a drain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DrainPreview {
     /// The pods that would be evicted, as `namespace/name`.
     pub pods: Vec<String>,
-    /// What those pods would lose.
+    /// Warnings about what the evicted pods would lose.
     pub warnings: Vec<String>,
 }
 
-/// A drain, from one pass to the next.
+/// The state of a drain in progress, which is kept between passes.
 #[derive(Clone)]
 pub struct Draining {
     pub seen: Drain,
@@ -123,7 +123,7 @@ impl Draining {
         }
     }
 
-    /// Requests each pending eviction once, updates `seen`, and reports new events.
+    /// Requests each pending eviction once, updates `status`, and reports new events.
     pub async fn pass(
         &mut self,
         client: &Result<KubeClient, String>,
@@ -138,7 +138,7 @@ impl Draining {
         let result = tokio::time::timeout(timeout, self.evict(client, name)).await;
         let unanswered = |_| {
             Err(Interrupted::ApiError(
-                "the API server did not answer".to_owned(),
+                "the API server did not respond".to_owned(),
             ))
         };
         let now = self.began.elapsed();
@@ -187,7 +187,7 @@ async fn list_nodes(client: &KubeClient) -> Result<Vec<NodeObject>, Error> {
 /// Returns this machine's node, or the reason why it is not drained.
 fn drainable<'a>(nodes: &'a [NodeObject], name: &str) -> Result<&'a NodeObject, String> {
     match nodes.iter().find(|node| node.metadata.name == name) {
-        None => Err(format!("there is no node {name}")),
+        None => Err(format!("node {name} does not exist in the cluster")),
         // Any other node counts, even one that takes no pods now: disruption budgets matter most in that case.
         Some(_) if nodes.len() == 1 => Err(ONLY_NODE.to_owned()),
         Some(node) => Ok(node),

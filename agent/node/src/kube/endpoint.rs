@@ -1,4 +1,5 @@
-//! The cluster's endpoint, asked as a stranger: whether a cluster of ours is there.
+//! Probes the control plane endpoint without client credentials, to learn whether this cluster
+//! responds there.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,19 +13,19 @@ use tokio::net::TcpStream;
 use crate::kube::{Connector, Error, KubeClient};
 use crate::ledger::Entry;
 
-/// The longest the question may take.
+/// The timeout for one probe of the endpoint.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a host of the same network may take to answer.
+/// How long to wait for a host on the local network to respond at a virtual IP.
 const ANYBODY: Duration = Duration::from_secs(3);
 
-/// How often a machine that has joined asks, and how often where nobody answered.
+/// How often a machine that has joined the cluster probes the endpoint.
 const EVERY: Duration = Duration::from_secs(60);
+/// How often the endpoint is probed after a failed probe.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// Whether an API server answers there that this cluster's authority vouches for.
-/// Whatever it answers, a refusal too, it has a cluster behind it. Nobody there, or
-/// somebody of another cluster, is no.
+/// Whether an API server with a certificate from this cluster's CA responds at the endpoint. Any
+/// HTTP response counts, including an error status. A server of another cluster does not count.
 pub async fn answers(config: &MachineConfig, secrets: &ClusterSecrets) -> bool {
     match client(config, secrets) {
         Some(client) => says(&client).await.is_ok(),
@@ -41,7 +42,8 @@ async fn says(client: &KubeClient) -> Result<(), Error> {
     }
 }
 
-/// Whether others still find the cluster: this machine may not need the endpoint itself. No look waits for an answer.
+/// Probes the control plane endpoint in the background, because other machines need it even if this
+/// one does not. A reconcile pass never waits for a probe.
 #[derive(Default)]
 pub struct EndpointMemory(Arc<Mutex<Asked>>);
 
@@ -53,7 +55,8 @@ struct Asked {
 }
 
 impl EndpointMemory {
-    /// What is known, and the next question where it is time for one. `joined`: whether there is a cluster to find.
+    /// Returns how long and why the endpoint has been unreachable, if it is, and starts a probe if
+    /// one is due. Does nothing unless the machine has `joined` a cluster.
     pub fn look(&self, entry: &Entry, joined: bool, own: &[IpAddr]) -> Option<EndpointSilence> {
         let (config, secrets) = (&entry.bundle.config, &entry.bundle.secrets);
         let here = config.control_plane_endpoint().ip();
@@ -72,16 +75,18 @@ impl EndpointMemory {
             let behind = config.role().is_control_plane();
             tokio::spawn(async move {
                 let answer = match says(&client).await {
-                    // Some load balancers do not answer who is behind them.
+                    // Ignore a timeout on a control plane: some load balancers do not answer their
+                    // own backends.
                     Err(why) if !(behind && why.is_silence()) => Err(why.to_string()),
                     _ => Ok(()),
                 };
                 lock(&all).note(answer);
             });
         }
-        // The first answer is looked for soon, and later ones when there is another reason to look.
+        // Report the first probe as pending, so that the next reconcile pass runs soon. Later
+        // results are picked up by whichever pass comes next.
         let begins =
-            (asked.last.is_none() && asked.pending).then(|| (0, "no answer yet".to_owned()));
+            (asked.last.is_none() && asked.pending).then(|| (0, "the endpoint has not responded yet".to_owned()));
         let silent = asked.silent.as_ref();
         let silent = silent.map(|(since, why)| (since.elapsed().as_secs(), why.clone()));
         let (seconds, why) = silent.or(begins)?;
@@ -102,7 +107,8 @@ fn lock(asked: &Mutex<Asked>) -> MutexGuard<'_, Asked> {
     asked.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Before a cluster has begun nobody holds the address that control planes are to hold by turns.
+/// Checks that no other host uses a virtual IP from the config. Before the cluster is bootstrapped,
+/// nothing may respond at these addresses.
 pub async fn is_free(config: &MachineConfig) -> Result<(), String> {
     for shared in config.virtual_ips() {
         let asked = tokio::time::timeout(ANYBODY, TcpStream::connect((shared, API_PORT))).await;
@@ -113,8 +119,7 @@ pub async fn is_free(config: &MachineConfig) -> Result<(), String> {
         };
         if there {
             return Err(format!(
-                "another host has cluster.virtualIP ({shared}) already: it would lose its connections; choose an address \
-                 that nobody has"
+                "another host already uses cluster.virtualIP ({shared}) and would lose its connections; choose an unused address"
             ));
         }
     }

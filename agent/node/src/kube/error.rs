@@ -1,48 +1,48 @@
-//! Why the API server was not asked, or what it refused.
+//! The error type for requests to the Kubernetes API server.
 
 use std::io;
 
-/// Its text is for people: the innermost cause, since the layers above it only say "error trying
-/// to connect".
+/// A failed Kubernetes API request. The message shows only the innermost cause, because the outer
+/// layers add nothing but "error trying to connect".
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The API server's own answer.
+    /// The API server responded with an error status.
     #[error("{message}")]
     Refused {
-        /// HTTP's.
+        /// The HTTP status code.
         code: u16,
-        /// What it says, or all of the answer if that is no Status.
+        /// The `message` of the Status object, or the whole body if it is not a Status.
         message: String,
     },
-    /// There is no such kind of object in the cluster, or not yet.
-    #[error("the cluster knows no kind {kind} in {version}")]
+    /// The cluster does not serve this kind of object, or does not yet.
+    #[error("the cluster does not serve kind {kind} in API version {version}")]
     UnknownKind {
-        /// As the object has it.
+        /// The object's `kind`.
         kind: String,
-        /// Group and version.
+        /// The object's `apiVersion`.
         version: String,
     },
-    /// Nobody was reached who may be believed.
+    /// The TCP connection or the TLS handshake failed.
     #[error(transparent)]
     Connect(io::Error),
-    /// The connection broke.
+    /// The connection failed during a request.
     #[error("{}", innermost(.0))]
     Broken(#[from] hyper::Error),
-    /// Nothing more came.
-    #[error("no answer within {0} s")]
+    /// The request timed out after this many seconds.
+    #[error("no response within {0} s")]
     Slow(u64),
-    /// What came makes no sense.
-    #[error("an answer that cannot be read: {0}")]
+    /// The request could not be built, or the response could not be parsed.
+    #[error("cannot parse the API server's response: {0}")]
     Unreadable(String),
 }
 
 impl Error {
-    /// Whether nobody listens there.
+    /// Whether the connection was refused because nothing listens on the port.
     pub fn nobody_listens(&self) -> bool {
         matches!(self, Self::Connect(e) if e.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    /// Whether nothing came at all.
+    /// Whether the connection attempt or the request timed out.
     pub fn is_silence(&self) -> bool {
         match self {
             Self::Connect(e) => e.kind() == io::ErrorKind::TimedOut,

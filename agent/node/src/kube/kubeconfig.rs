@@ -1,5 +1,5 @@
-//! Kubeconfigs of the two kinds that a machine has: the one we write, with everything in it, and
-//! kubelet's, which names the file that its certificate and key are in.
+//! Parses the two kinds of kubeconfig on a machine: the agent's, which embeds its credentials, and
+//! kubelet's, which refers to a file with the certificate and key.
 
 use std::path::Path;
 
@@ -10,34 +10,35 @@ use serde_json::Value;
 
 use super::connector::ClientIdentity;
 
-/// What its current context says.
+/// The server, CA and client credentials of a kubeconfig's current context.
 pub struct Kubeconfig {
-    /// URL.
+    /// The API server's URL.
     pub server: String,
-    /// PEM.
+    /// The CA certificate, in PEM format.
     pub authority: String,
     pub identity: ClientIdentity,
 }
 
-/// Reads one, and the files that it names. Errors say the path, never what is in the file.
+/// Parses a kubeconfig and reads the files that it refers to. Errors contain paths but never file
+/// contents.
 pub fn read(path: &str, text: &Secret) -> Result<Kubeconfig, String> {
     let wrong = |why: &str| format!("{path}: {why}");
-    let config = yaml::read_one(text.expose()).map_err(|_| wrong("not a kubeconfig"))?;
+    let config = yaml::read_one(text.expose()).map_err(|_| wrong("the file is not a valid kubeconfig"))?;
     let current = config["current-context"].as_str().unwrap_or_default();
     let context = named(&config["contexts"], current).map(|entry| &entry["context"]);
-    let context = context.ok_or_else(|| wrong("no current context"))?;
+    let context = context.ok_or_else(|| wrong("the kubeconfig has no current context"))?;
     let find = |list: &str, kind: &str| {
         let name = context[kind].as_str().unwrap_or_default();
         let entry = named(&config[list], name).map(|entry| &entry[kind]);
-        entry.ok_or_else(|| wrong(&format!("no {kind} of its current context")))
+        entry.ok_or_else(|| wrong(&format!("the kubeconfig has no {kind} for its current context")))
     };
     let (cluster, user) = (find("clusters", "cluster")?, find("users", "user")?);
     let server = cluster["server"].as_str();
-    // Of a file beside it, the path is from there.
+    // Relative paths are resolved against the kubeconfig's directory.
     let folder = Path::new(path).parent().unwrap_or(Path::new("/"));
     let pem = |of: &Value, field: &str| pem(folder, of, field).map_err(|why| wrong(&why));
     Ok(Kubeconfig {
-        server: server.ok_or_else(|| wrong("no server"))?.to_owned(),
+        server: server.ok_or_else(|| wrong("the kubeconfig's cluster has no server"))?.to_owned(),
         authority: pem(cluster, "certificate-authority")?.expose().to_owned(),
         identity: ClientIdentity {
             certificate: pem(user, "client-certificate")?.expose().to_owned(),
@@ -55,12 +56,12 @@ fn pem(folder: &Path, of: &Value, field: &str) -> Result<Secret, String> {
     if let Some(data) = of[format!("{field}-data")].as_str() {
         let bytes = BASE64.decode(data.as_bytes()).ok();
         let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-        let text = text.ok_or_else(|| format!("{field}-data is not base64 of text"))?;
+        let text = text.ok_or_else(|| format!("{field}-data is not base64-encoded text"))?;
         return Ok(Secret::new(text));
     }
-    let file = of[field].as_str().ok_or_else(|| format!("no {field}"))?;
+    let file = of[field].as_str().ok_or_else(|| format!("the kubeconfig has no {field}"))?;
     let file = folder.join(file);
-    let text = std::fs::read_to_string(&file).map_err(|e| format!("{}: {e}", file.display()))?;
+    let text = std::fs::read_to_string(&file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
     Ok(Secret::new(text))
 }
 

@@ -1,5 +1,5 @@
-//! A worker's kubelet certificate, where kubelet itself keeps it: one file with
-//! certificate and key for each, and a link to the newest (client-go's FileStore).
+//! Manages a worker's kubelet client certificate in kubelet's own store. As in client-go's
+//! FileStore, each certificate is one file with its key, and a symlink points to the newest.
 
 use std::io;
 use std::path::Path;
@@ -15,15 +15,15 @@ use crate::durable;
 use crate::paths::unit_note;
 use crate::{NodeError, files};
 
-/// Its unit.
+/// The name of kubelet's systemd unit.
 pub const UNIT: &str = "kubelet.service";
-/// Its folder.
+/// The directory in which kubelet stores its certificates.
 pub const PKI: &str = "/var/lib/kubelet/pki";
 const CURRENT: &str = "kubelet-client-current.pem";
 const SERVING: &str = "kubelet-server-current.pem";
 
-/// Whether a control plane machine was asked for one since the cluster answered. Told by who
-/// asks and by who looks; what failed while nothing answered yet says nothing.
+/// Tracks failed requests to a control plane for kubelet's client certificate. A failure counts
+/// only if the request started after the cluster's endpoint first responded.
 #[derive(Default)]
 pub struct CertificateRequests(Mutex<RequestState>);
 
@@ -34,17 +34,18 @@ struct RequestState {
 }
 
 impl CertificateRequests {
-    /// The cluster's endpoint answers.
+    /// Records that the cluster's endpoint responds.
     pub fn endpoint_answers(&self) {
         self.state().answered.get_or_insert_with(Instant::now);
     }
 
-    /// It was asked for at a moment, in vain.
+    /// Records that the request that started at `requested_at` failed.
     pub fn refused(&self, asked: Instant, why: String) {
         self.state().refused = Some((asked, why));
     }
 
-    /// What a look says of the certificate: `Unreadable` is that nobody signs one.
+    /// Checks whether kubelet has a usable certificate. `Unreadable` means that it has none and a
+    /// request to sign one failed.
     pub fn look(&self, folder: &Path, node: &str, now: SystemTime) -> Probe<()> {
         if has_certificate(folder, node, now) {
             return Probe::Seen(());
@@ -63,7 +64,7 @@ impl CertificateRequests {
     }
 }
 
-/// Whether there is one that kubelet can use now as this node.
+/// Whether kubelet has a client certificate that is issued to this node and currently valid.
 pub fn has_certificate(folder: &Path, node: &str, now: SystemTime) -> bool {
     let text = std::fs::read_to_string(folder.join(CURRENT)).map(Secret::new);
     text.is_ok_and(|text| is_of(text.expose(), node) && is_current(text.expose(), now))
@@ -73,8 +74,8 @@ fn is_of(text: &str, node: &str) -> bool {
     inspect(text).is_ok_and(|facts| facts.common_name == node_user(node))
 }
 
-/// Whether kubelet would take one and be refused with it: it does not look at whose it is, nor at when it begins
-/// (client-go's certificate manager).
+/// Whether kubelet would load this certificate and then be rejected. client-go's certificate
+/// manager checks neither the subject nor the start of the validity period.
 fn misleads(text: &str, node: &str, now: SystemTime) -> bool {
     let begun = |facts: CertificateFacts| {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -83,15 +84,18 @@ fn misleads(text: &str, node: &str, now: SystemTime) -> bool {
     !is_of(text, node) || !inspect(text).is_ok_and(begun)
 }
 
-/// Whether what it has now misleads it, and a start would mend that.
+/// Whether kubelet's client certificate is for another node, not yet valid or corrupt. Restarting
+/// kubelet fixes this.
 pub fn is_misled(folder: &Path, node: &str, now: SystemTime) -> bool {
     let text = std::fs::read_to_string(folder.join(CURRENT)).map(Secret::new);
     text.is_ok_and(|text| misleads(text.expose(), node, now))
 }
 
-/// Takes away links to certificates that are none, or another's. kubelet does not sync what it writes: after a power
-/// cut the file may be there and empty, and kubelet ends at each start because of it. And a machine may have been
-/// renamed, or its clock set back. Without the link it asks for another.
+/// Removes the symlinks to unusable certificates, so that kubelet requests new ones.
+///
+/// kubelet does not fsync these files, so a power cut can leave an empty one that makes kubelet
+/// exit on every start. A certificate also becomes unusable if the machine is renamed or its clock
+/// is set back.
 pub fn drop_lost(folder: &Path, node: &str, now: SystemTime) -> Result<(), NodeError> {
     for name in [CURRENT, SERVING] {
         let link = folder.join(name);
@@ -116,7 +120,8 @@ pub fn drop_lost(folder: &Path, node: &str, now: SystemTime) -> Result<(), NodeE
     Ok(())
 }
 
-/// Where it runs, the next look restarts it: nobody can tell what it has read.
+/// Makes the next reconcile pass restart kubelet if it is running, because it is unknown which
+/// certificate kubelet has loaded.
 pub fn starts_again() -> Result<(), NodeError> {
     let note = unit_note(UNIT);
     match files::note(&note) {
@@ -125,8 +130,8 @@ pub fn starts_again() -> Result<(), NodeError> {
     }
 }
 
-/// Puts one there, unless kubelet got one meanwhile. With power gone before the
-/// link there is a file that nobody reads, and the next certificate has its own.
+/// Installs a client certificate, unless kubelet has obtained one in the meantime. A power cut
+/// before the symlink is updated only leaves an unused file.
 pub fn keep(folder: &Path, node: &str, own: &MachineIdentity, now: SystemTime) -> io::Result<()> {
     durable::make_directories(folder)?;
     let moment = jiff::Timestamp::try_from(now).map_err(io::Error::other)?;

@@ -1,6 +1,8 @@
-//! Before each start of kubelet: what it remembers of processors and memory that pods have for themselves goes, if it
-//! was made with other settings or on a machine of another size. kubelet refuses to start over it, at each try, and
-//! here nobody could delete it. It gives them out anew then.
+//! Runs before each start of kubelet, and deletes its stored CPU and memory assignments if the
+//! related settings or the machine's size have changed.
+//!
+//! kubelet refuses to start with such stale state, and there is no shell with which a user could
+//! delete it. After the deletion, kubelet assigns exclusive CPUs and memory again.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -14,13 +16,13 @@ use crate::durable;
 const FOLDER: &str = "/var/lib/kubelet";
 const CONFIG: &str = "/var/lib/kubelet/config.yaml";
 
-/// What its managers of processors and memory remember.
+/// The state files of kubelet's CPU manager and memory manager.
 const MEMORIES: [&str; 2] = ["cpu_manager_state", "memory_manager_state"];
 
-/// What those were made with.
+/// The file that records the settings and hardware with which the state files were created.
 const MADE_WITH: &str = "managers.json";
 
-/// The fields of its configuration that they depend on.
+/// The fields of kubelet's configuration on which the state files depend.
 const FIELDS: [&str; 8] = [
     "cpuManagerPolicy",
     "cpuManagerPolicyOptions",
@@ -32,15 +34,16 @@ const FIELDS: [&str; 8] = [
     "systemReserved",
 ];
 
-/// Does it.
+/// Deletes kubelet's CPU and memory manager state if the settings or the hardware have changed.
 pub fn run() -> anyhow::Result<()> {
     if forget(Path::new(FOLDER), &machine())? {
-        tracing::info!("kubelet gives out processors and memory anew: the settings have changed");
+        tracing::info!("deleted kubelet's stored CPU and memory assignments because the settings or the hardware changed");
     }
     Ok(())
 }
 
-/// Whether it will be done when kubelet starts as desired, and pods have, or are to have, some for themselves.
+/// Whether starting kubelet with the desired config resets exclusive CPU or memory assignments.
+/// That requires a manager policy other than `none`, before or after the change.
 pub fn gives_anew(desired: &Unit) -> bool {
     let config = desired.files.iter().find(|file| file.path == CONFIG);
     config.is_some_and(|file| changes(Path::new(FOLDER), file.content.expose(), &machine()))
@@ -62,7 +65,7 @@ fn changes(folder: &Path, config: &str, machine: &[String]) -> bool {
     before != now && (exclusive(&before) || exclusive(&now))
 }
 
-/// Its processors and its memory.
+/// Returns the machine's online CPUs and its total memory.
 fn machine() -> [String; 2] {
     let cpus = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
     let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -70,12 +73,12 @@ fn machine() -> [String; 2] {
     [cpus.trim().to_owned(), memory.to_owned()]
 }
 
-/// Whether anything was to be forgotten.
+/// Deletes the state files if the fingerprint has changed. Returns whether any file was deleted.
 fn forget(folder: &Path, machine: &[String]) -> anyhow::Result<bool> {
     let config = match std::fs::read_to_string(folder.join("config.yaml")) {
-        // Without it kubelet does not start either.
+        // kubelet does not start without its configuration either.
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(false),
-        config => config.context("read kubelet's configuration")?,
+        config => config.context("cannot read kubelet's configuration")?,
     };
     let now = made_with(&config, machine)?;
     if std::fs::read(folder.join(MADE_WITH)).is_ok_and(|before| before == now) {
@@ -86,20 +89,20 @@ fn forget(folder: &Path, machine: &[String]) -> anyhow::Result<bool> {
         match std::fs::remove_file(folder.join(name)) {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             removed => {
-                removed.with_context(|| format!("remove kubelet's {name}"))?;
+                removed.with_context(|| format!("cannot remove kubelet's {name}"))?;
                 any = true;
             }
         }
     }
-    // The last step: after a power cut before it all is done again.
+    // Write the fingerprint last, so that the cleanup is repeated after a power cut.
     let path = folder.join(MADE_WITH);
-    durable::replace(&path, &now, 0o644).with_context(|| format!("write {}", path.display()))?;
+    durable::replace(&path, &now, 0o644).with_context(|| format!("cannot write {}", path.display()))?;
     Ok(any)
 }
 
 fn made_with(config: &str, machine: &[String]) -> anyhow::Result<Vec<u8>> {
     let document = machine_plan::yaml::read_one(config)
-        .map_err(|_| anyhow::anyhow!("kubelet's configuration is not YAML"))?;
+        .map_err(|_| anyhow::anyhow!("kubelet's configuration is not valid YAML"))?;
     let fields = document.as_object();
     let of = |name: &&str| Some(((*name).to_owned(), fields?.get(*name)?.clone()));
     let mut settings: Map<String, Value> = FIELDS.iter().filter_map(of).collect();

@@ -1,4 +1,4 @@
-//! The leases by which controllers know who leads.
+//! Acquires and releases the Kubernetes Leases that controllers use for leader election.
 
 use serde_json::{Value, json};
 
@@ -6,16 +6,18 @@ use super::{Error, KubeClient, Patch};
 
 const NAMESPACES: &str = "/api/v1/namespaces";
 const NAMESPACE: &str = "kube-system";
-/// Those of the controllers, in the API.
+/// The API path of the Leases in `kube-system`, where the controllers keep theirs.
 pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 
-/// For how long one counts that is not renewed, in seconds; the controllers' own.
+/// How long a lease stays valid without renewal, in seconds. The controllers use the same value.
 pub const LASTS: u64 = 15;
 
-/// Takes a lease that nobody has, in this machine's name. One that was another's is not waited for.
+/// Acquires an unheld lease for this machine's agent. It does not wait for another holder's lease
+/// to expire.
 ///
 /// # Errors
-/// Somebody has it, as the text says; or the API did not answer, or refused.
+///
+/// Fails if the lease has another holder, or if the API request fails.
 pub async fn take(client: &KubeClient, name: &str, hostname: &str) -> Result<(), String> {
     let path = format!("{LEASES}/{name}");
     let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ");
@@ -38,10 +40,10 @@ pub async fn take(client: &KubeClient, name: &str, hostname: &str) -> Result<(),
     let holder = lease
         .pointer("/spec/holderIdentity")
         .and_then(Value::as_str);
-    // Its own may be of before it was killed.
+    // The agent may still hold the lease from before it was killed.
     let ours = format!("{hostname}_machined");
     if let Some(holder) = holder.filter(|holder| !holder.is_empty() && *holder != ours) {
-        return Err(format!("{holder} has the lease {name}"));
+        return Err(format!("lease {name} is held by {holder}"));
     }
     let version = lease.pointer("/metadata/resourceVersion");
     let patch = json!({ "metadata": { "resourceVersion": version }, "spec": spec });
@@ -49,7 +51,8 @@ pub async fn take(client: &KubeClient, name: &str, hostname: &str) -> Result<(),
     taken.map_err(|e| e.to_string())
 }
 
-/// A cluster's first minute: the namespace is made by the API server itself, a little later.
+/// Creates the lease, and its namespace if needed. In a cluster's first minute, the API server may
+/// not have created the namespace yet.
 async fn made(client: &KubeClient, lease: &Value) -> Result<(), Error> {
     match client.post(LEASES, lease).await {
         Err(Error::Refused { code: 404, .. }) => {}
@@ -62,7 +65,7 @@ async fn made(client: &KubeClient, lease: &Value) -> Result<(), Error> {
     }
 }
 
-/// As whom this machine's agent takes a lease.
+/// Returns the `holderIdentity` with which this machine's agent acquires leases.
 pub fn holder(hostname: &str) -> String {
     format!("{hostname}_machined")
 }
@@ -71,10 +74,12 @@ fn holder_of(lease: &Value) -> Option<&str> {
     lease.pointer("/spec/holderIdentity")?.as_str()
 }
 
-/// Lets others take a lease at once, if this is who holds it.
+/// Releases a lease if `holds` accepts its holder, so that another candidate can acquire it
+/// immediately.
 ///
 /// # Errors
-/// The API did not answer, or refused.
+///
+/// Fails if the API request fails.
 pub async fn give_up(
     client: &KubeClient,
     name: &str,
@@ -83,7 +88,7 @@ pub async fn give_up(
     let path = format!("{LEASES}/{name}");
     let lease = match client.get::<Value>(&path).await {
         Ok(lease) => lease,
-        // Older ones keep it elsewhere.
+        // Older Kubernetes versions do not use a Lease for leader election.
         Err(Error::Refused { code: 404, .. }) => return Ok(()),
         Err(error) => return Err(error),
     };
@@ -91,13 +96,14 @@ pub async fn give_up(
         return Ok(());
     };
     match client.patch(&path, Patch::Merge, &patch).await {
-        // Another's since.
+        // Another holder has acquired the lease since it was read.
         Err(Error::Refused { code: 409, .. }) => Ok(()),
         done => done,
     }
 }
 
-/// What gives a lease up, and no later one: whoever wants one without a holder takes it at once.
+/// Builds the patch that clears the holder of exactly this version of the lease. A candidate
+/// acquires a lease without a holder immediately.
 fn given_up(lease: &Value, holds: impl Fn(&str) -> bool) -> Option<Value> {
     holder_of(lease).filter(|holder| holds(holder))?;
     let version = lease.pointer("/metadata/resourceVersion")?;

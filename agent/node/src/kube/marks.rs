@@ -1,4 +1,4 @@
-//! Labels and taints of a node.
+//! Updates the labels, annotations and taints of a Node.
 
 use machine_plan::render::NodeChange;
 use serde_json::{Value, json};
@@ -7,11 +7,12 @@ use super::objects::Taint;
 use super::{ClusterAccess, Error, Kube, KubeClient, NodeObject, Patch, node_path};
 use crate::NodeError;
 
-/// How often a node is marked anew that somebody changed meanwhile.
+/// How many times a Node update is attempted when it conflicts with another writer.
 const MARKS: u32 = 5;
 
 impl Kube {
-    /// Sets and takes away labels, annotations and taints; others stay.
+    /// Sets and removes the given labels, annotations and taints on a Node, and leaves all others
+    /// unchanged.
     pub async fn mark(
         &self,
         access: &ClusterAccess,
@@ -30,7 +31,7 @@ impl Kube {
         self.change(access, "mark", name, &marks, &change).await
     }
 
-    /// Takes a taint away, whatever its effect; others stay.
+    /// Removes the taints with this key from a Node, whatever their effect.
     pub async fn untaint(
         &self,
         access: &ClusterAccess,
@@ -60,7 +61,8 @@ impl Kube {
         loop {
             left -= 1;
             match changed(&client, name, marks, taints).await {
-                // kubelet and others write it at any moment: not worth a word.
+                // kubelet and controllers update the Node constantly, so retry a conflict without
+                // reporting it.
                 Err(Error::Refused { code: 409, .. }) if left > 0 => {}
                 done => return done.map_err(|e| fail(e.to_string())),
             }
@@ -77,18 +79,19 @@ async fn changed(
     let node = client.get::<NodeObject>(&node_path(name)).await?;
     let mut all = node.spec.taints.clone();
     taints(&mut all);
-    // The version makes a concurrent change of the taints a conflict, which is
-    // resolved by looking again, instead of a lost taint.
+    // With the resource version, a concurrent change of the taints causes a conflict and a retry
+    // instead of a lost taint.
     let mut patch = json!({ "metadata": marks });
     patch["metadata"]["resourceVersion"] = json!(node.metadata.resource_version);
-    // A worker may change its labels, and no taint, nor their order.
+    // Omit unchanged taints: a worker may change its labels, but not its taints or even their
+    // order.
     if all != node.spec.taints {
         patch["spec"] = json!({ "taints": all });
     }
     client.patch(&node_path(name), Patch::Merge, &patch).await
 }
 
-/// In the place of the one of that key and effect.
+/// Adds a taint, or updates the value of the taint with the same key and effect.
 fn put(all: &mut Vec<Taint>, (key, value, effect): &(String, String, String)) {
     let value = Some(value.clone()).filter(|v| !v.is_empty());
     match all

@@ -1,5 +1,5 @@
-//! Objects of the cluster: of each only the fields that matter here. Everything else that the API
-//! server sends is read over.
+//! Partial types for Kubernetes objects. Each has only the fields that the agent needs, and all
+//! other fields are ignored.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use machine_plan::observed::{KnownBy, NodeSeen, PeerSeen, Probe};
 use machine_plan::render::{ASKS_ROLE, NO_ROLE};
 use serde::{Deserialize, Serialize};
 
-/// Several objects.
+/// A Kubernetes list response, such as a `NodeList`.
 #[derive(Debug, Deserialize)]
 pub struct List<T> {
     #[serde(default)]
@@ -19,18 +19,18 @@ pub struct List<T> {
 }
 
 impl<T> List<T> {
-    /// From where a watch goes on.
+    /// Returns the list's resource version, from which a watch can start.
     pub fn version(&self) -> &str {
         self.metadata.resource_version.as_deref().unwrap_or("0")
     }
 
-    /// They alone. None may be written as nothing at all.
+    /// Returns the items. The API server may send `null` for an empty list.
     pub fn items(self) -> Vec<T> {
         self.items.unwrap_or_default()
     }
 }
 
-/// What every object has.
+/// The standard `metadata` fields of a Kubernetes object.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Metadata {
@@ -44,7 +44,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// In Unix seconds; 0 where nobody can tell.
+    /// Returns the creation time in Unix seconds, or 0 if it is missing or invalid.
     fn created(&self) -> i64 {
         let at = self.creation_timestamp.as_deref().unwrap_or_default();
         at.parse::<jiff::Timestamp>()
@@ -52,19 +52,16 @@ impl Metadata {
     }
 }
 
-/// A machine of the cluster.
+/// A Kubernetes Node, with only the fields that the agent reads.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeObject {
-    /// Its name, labels and annotations.
     pub metadata: Metadata,
-    /// What the cluster gives it.
     pub spec: NodeSpec,
-    /// What its kubelet reports.
     pub status: NodeStatus,
 }
 
-/// What is wanted of it.
+/// The `spec` of a Node: its cordon flag, taints and pod CIDRs.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeSpec {
@@ -76,7 +73,7 @@ pub struct NodeSpec {
     pod_cidrs: Vec<String>,
 }
 
-/// All of a taint: a patch writes the others back as they were.
+/// A Node taint with all of its fields, because a patch must write the other taints back unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Taint {
@@ -88,7 +85,7 @@ pub struct Taint {
     pub time_added: Option<String>,
 }
 
-/// How it is.
+/// The `status` of a Node, as reported by its kubelet.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {
@@ -98,7 +95,7 @@ pub struct NodeStatus {
     pub node_info: NodeInfo,
 }
 
-/// What it runs.
+/// The OS image and the kubelet version that a Node reports.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct NodeInfo {
@@ -106,7 +103,7 @@ pub struct NodeInfo {
     pub kubelet_version: String,
 }
 
-/// Something that is so, or not.
+/// One entry of a Node's or a Pod's `status.conditions`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct ObjectCondition {
     #[serde(rename = "type")]
@@ -122,17 +119,15 @@ struct Address {
     address: String,
 }
 
-/// A pod.
+/// A Kubernetes Pod, with only its metadata and its conditions.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Pod {
-    /// Its name and its owners.
     pub metadata: Metadata,
-    /// What its kubelet reports.
     pub status: PodStatus,
 }
 
-/// How it is.
+/// The `status` of a Pod, reduced to its conditions.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct PodStatus {
@@ -140,21 +135,22 @@ pub struct PodStatus {
 }
 
 impl Pod {
-    /// Whether all its containers are.
+    /// Whether the Pod's `Ready` condition is true.
     pub fn ready(&self) -> bool {
         let mut conditions = self.status.conditions.iter();
         conditions.any(|c| c.kind == "Ready" && c.status == "True")
     }
 }
 
-/// Labels that no kubelet may set; the second is all that kubeadm sets before 1.20.
+/// The labels that mark a control plane Node. A kubelet cannot set them. Before 1.20, kubeadm sets
+/// only the second.
 const CONTROL_PLANE: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
 ];
 
 impl NodeObject {
-    /// Its condition of readiness, once it has one.
+    /// Returns the Node's `Ready` condition, if it has one yet.
     pub fn ready(&self) -> Option<&ObjectCondition> {
         self.status.conditions.iter().find(|c| c.kind == "Ready")
     }
@@ -176,7 +172,7 @@ impl NodeObject {
         known
     }
 
-    /// As others see it.
+    /// Converts the Node to the planner's observation of another machine.
     pub fn peer(&self) -> PeerSeen {
         let addresses = self.status.addresses.iter();
         let labels = &self.metadata.labels;
@@ -201,14 +197,14 @@ impl NodeObject {
         }
     }
 
-    /// As its own machine sees it.
+    /// Converts the Node to the planner's observation of this machine's own Node.
     pub fn seen(self) -> NodeSeen {
         let ready = self.ready();
         let message = ready.and_then(|c| c.message.clone());
         NodeSeen {
             ready: ready.is_some_and(|c| c.status == "True"),
             silent: ready.is_some_and(|c| c.status == "Unknown"),
-            ready_message: message.unwrap_or_else(|| "no Ready condition yet".to_owned()),
+            ready_message: message.unwrap_or_else(|| "the node has no Ready condition yet".to_owned()),
             cordoned_here: super::cordon::cordoned_here(&self.metadata.annotations),
             dns: Probe::Absent,
             pod_cidrs: self.pod_cidrs(),

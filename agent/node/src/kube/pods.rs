@@ -1,6 +1,6 @@
-//! Static pods as kubelet leaves them on disk: each start of a container has a
-//! log file of its own, named by the number of restarts before it. So a loop is
-//! seen, and quoted, also while the API server is the one that loops.
+//! Reads the restart counts and logs of static pods from kubelet's log directory. Each start of a
+//! container has its own log file, named after its restart count. A crash loop can thus be detected
+//! and quoted even while the API server itself is crashing.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,22 +16,23 @@ const NAMES: [&str; 4] = [
     "kube-scheduler",
 ];
 
-/// What is read from the end of a log.
+/// How many bytes are read from the end of a container log.
 const TAIL: u64 = 16 * 1024;
 
-/// Restarts by container; one without logs is left out.
+/// Returns the restart count of each control plane container that has a log.
 pub fn restarts(logs: &str, hostname: &str) -> BTreeMap<String, u32> {
     let count = |name: &str| Some((name.to_owned(), newest(Path::new(logs), name, hostname)?.0));
     NAMES.into_iter().filter_map(count).collect()
 }
 
-/// The last lines of the container's last start that logged anything.
+/// Returns the last lines of the container's newest log file.
 pub fn last_lines(logs: &str, name: &str, hostname: &str) -> Vec<String> {
     let newest = newest(Path::new(logs), name, hostname);
     newest.map(|(_, path)| tail(&path)).unwrap_or_default()
 }
 
-/// Whether the manifest that kubelet has is of this one's program, and a container of its pod was started.
+/// Whether the manifest on disk matches `desired`, apart from its UID, and kubelet has started a
+/// container for that manifest.
 pub(crate) fn has_begun(logs: &str, name: &str, hostname: &str, wanted: &RenderedFile) -> bool {
     let written = std::fs::read_to_string(&wanted.path).unwrap_or_default();
     let uid = |line: &str| {
@@ -42,7 +43,7 @@ pub(crate) fn has_begun(logs: &str, name: &str, hostname: &str, wanted: &Rendere
                 .to_owned(),
         )
     };
-    // Its UID is made anew with its certificate.
+    // Ignore the UID, which changes whenever the pod's certificate is reissued.
     let rest = |text: &str| {
         text.lines()
             .filter(|line| uid(line).is_none())
@@ -57,7 +58,7 @@ pub(crate) fn has_begun(logs: &str, name: &str, hostname: &str, wanted: &Rendere
         && written.lines().find_map(uid).is_some_and(started)
 }
 
-// A changed manifest is a new pod with a folder of its own: the newest counts.
+// A changed manifest creates a new pod with its own log directory, so use the newest directory.
 fn newest(logs: &Path, name: &str, hostname: &str) -> Option<(u32, PathBuf)> {
     let pod = format!("kube-system_{name}-{hostname}_");
     let folders = std::fs::read_dir(logs).ok()?.filter_map(Result::ok);
@@ -82,7 +83,7 @@ fn tail(path: &Path) -> Vec<String> {
         Ok(bytes)
     };
     let bytes = read().unwrap_or_default();
-    // A record is: time, stream, F or P, text.
+    // A CRI log line has four fields: time, stream, F or P (full or partial), and text.
     let text = |line: &str| line.splitn(4, ' ').nth(3).map(str::to_owned);
     String::from_utf8_lossy(&bytes)
         .lines()

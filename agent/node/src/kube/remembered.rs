@@ -1,5 +1,7 @@
-//! What the cluster remembers of the objects that machines have applied: in the cluster, for it must be as old as they are,
-//! and in a Secret, for who knows the digest of one can try out passwords.
+//! The cluster's record of the objects that machines have applied.
+//!
+//! The record is stored in the cluster so that it is always as old as the objects themselves. It is
+//! a Secret because an object's digest would let a reader guess passwords in that object.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,7 @@ use super::objects::Metadata;
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const NAME: &str = "machined-applied";
 
-/// On the Secret: the newest release whose objects the cluster has.
+/// The Secret's annotation that names the newest release whose objects were applied.
 const RELEASE: &str = "machined/release";
 
 #[derive(Deserialize)]
@@ -29,15 +31,15 @@ struct Memory {
     data: BTreeMap<String, String>,
 }
 
-/// The Secret, for those who are told of it.
+/// Returns the kind and name of the record's Secret, for use in error messages.
 pub fn object() -> Value {
     json!({ "kind": "Secret", "metadata": { "name": NAME, "namespace": "kube-system" } })
 }
 
-/// What was applied, and by which release.
+/// The objects that machines have applied to the cluster, and the newest release that applied them.
 #[derive(Default)]
 pub struct Remembered {
-    /// By the object's key.
+    /// The applied objects, indexed by object key.
     objects: BTreeMap<String, Applied>,
     release: Option<Version>,
 }
@@ -66,7 +68,9 @@ impl Remembered {
         self.objects.get(key)
     }
 
-    /// Whether what is there is of a later release than this one; `None`: of one that has yet to prove itself, and may go again.
+    /// Whether the recorded objects come from a release newer than `release`. `None` stands for a
+    /// release that has not passed its health checks and may be rolled back; any existing record
+    /// counts as newer then.
     pub fn is_newer_than(&self, release: Option<Version>) -> bool {
         match release {
             Some(release) => self.release.is_some_and(|newest| newest > release),
@@ -75,7 +79,7 @@ impl Remembered {
     }
 }
 
-/// An object's key, then two words.
+/// Decodes one entry of the record: the object key and two more values, separated by spaces.
 fn entry(encoded: &str) -> Option<(String, Applied)> {
     let line = String::from_utf8(BASE64.decode(encoded.as_bytes()).ok()?).ok()?;
     let mut words = line.rsplitn(3, ' ');
@@ -87,7 +91,8 @@ fn line(key: &str, now: &Applied) -> String {
     BASE64.encode(format!("{key} {} {}", now.said, now.object).as_bytes())
 }
 
-/// Writes down what was applied, or that it is not any more. Other machines' entries stay.
+/// Adds entries to the record, or removes those whose value is `None`. Other entries are left
+/// unchanged.
 pub async fn remember(
     client: &KubeClient,
     changes: &[(String, Option<Applied>)],
@@ -96,7 +101,8 @@ pub async fn remember(
     if changes.is_empty() && release.is_none() {
         return Ok(());
     }
-    // An object's name may have signs that no key may have.
+    // Use a digest as the data key, because an object's name may contain characters that a Secret's
+    // keys cannot.
     let entry = |(key, applied): &(String, Option<Applied>)| {
         let line = applied.as_ref().map(|now| line(key, now));
         (digest(key.as_bytes())[..32].to_owned(), Value::from(line))

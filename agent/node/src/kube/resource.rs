@@ -1,5 +1,5 @@
-//! Where an object of any kind is in the API. The API server is asked: it knows the plural of its
-//! kinds, those of the user's own definitions too, and which of them are in namespaces.
+//! Resolves the API path of an object of any kind through API discovery. Discovery provides the
+//! plural name of each kind, including custom resources, and whether the kind is namespaced.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::client::{KubeClient, escaped};
 use super::error::Error;
 
-/// What was asked about already, by group and version. To be thrown away soon: a kind that is not
-/// there may be defined by the next object.
+/// Caches API discovery results by group and version. It should be short-lived, because the next
+/// applied object may define a new kind.
 #[derive(Default)]
 pub struct Resources(BTreeMap<String, Vec<Resource>>);
 
@@ -24,7 +24,8 @@ struct Resource {
     name: String,
     kind: String,
     namespaced: bool,
-    /// Of what is sent there, where that is not its own.
+    /// The API group of the objects that this resource accepts, if it differs from the resource's
+    /// own group.
     #[serde(default)]
     group: String,
     #[serde(default)]
@@ -52,7 +53,8 @@ struct GroupVersion {
     group_version: String,
 }
 
-/// The path of all objects that kubectl means by this word, in one namespace or in all; none where the cluster has no such resource.
+/// Resolves a resource name as kubectl does, by plural, kind or short name. Returns the
+/// collection's path in one namespace or in all, or `None` if the cluster has no such resource.
 pub async fn collection(
     client: &KubeClient,
     word: &str,
@@ -60,7 +62,7 @@ pub async fn collection(
     namespace: Option<&str>,
 ) -> Result<Option<String>, Error> {
     let groups = client.get::<GroupList>("/apis").await?.groups;
-    // As kubectl does: the group's name may be cut short.
+    // Like kubectl, accept a prefix of the group's name.
     let meant = groups.iter().filter(|one| {
         group.is_none_or(|group| format!("{}.", one.name).starts_with(&format!("{group}.")))
     });
@@ -99,15 +101,16 @@ pub async fn collection(
                     )));
                 }
             }
-            // An aggregated API whose pod is being moved, mostly: another may have it.
+            // This is usually an aggregated API whose pod is being rescheduled. Another group may
+            // still have the resource.
             Err(error) => unread = Some(error),
         }
     }
     unread.map_or(Ok(None), Err)
 }
 
-/// As which version the API server takes an eviction: `policy/v1` since 1.22, only `policy/v1beta1`
-/// before.
+/// Returns the API version in which the API server accepts evictions: `policy/v1` since 1.22, and
+/// `policy/v1beta1` before.
 pub async fn eviction_version(client: &KubeClient) -> Result<String, Error> {
     let found = client.get::<ResourceList>(&root("v1")).await?.resources;
     let eviction = found.into_iter().find(|r| r.name == "pods/eviction");
@@ -120,7 +123,7 @@ pub async fn eviction_version(client: &KubeClient) -> Result<String, Error> {
 }
 
 impl Resources {
-    /// The path of an object.
+    /// Returns the API path of an object, based on its `apiVersion`, kind, namespace and name.
     pub async fn path(&mut self, client: &KubeClient, object: &Value) -> Result<String, Error> {
         let text = |pointer| {
             let value = object.pointer(pointer).and_then(Value::as_str);
@@ -130,7 +133,7 @@ impl Resources {
         let resource = self.find(client, version, kind).await?;
         let mut path = root(version);
         if resource.namespaced {
-            // As kubectl does.
+            // Like kubectl, use the namespace `default` if none is given.
             let namespace = match text("/metadata/namespace") {
                 "" => "default",
                 given => given,
@@ -147,7 +150,7 @@ impl Resources {
         version: &str,
         kind: &str,
     ) -> Result<Resource, Error> {
-        // A subresource has a kind too, and a name of two parts.
+        // Skip subresources, which also have a kind but have a slash in their name.
         let wanted = |r: &&Resource| r.kind == kind && !r.name.contains('/');
         let known = self.0.get(version).and_then(|all| all.iter().find(wanted));
         if let Some(known) = known {

@@ -1,5 +1,5 @@
-//! The end of what a control plane serves for its cluster, before anything else of the machine stops.
-//! Their manifests are gone: here their end is waited for, and their leases are given up.
+//! Shuts down a control plane's components before anything else on the machine stops. Their
+//! manifests are already removed; this module waits for the pods to exit and releases their leases.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -12,19 +12,21 @@ use tokio::time::timeout;
 use crate::NodeError;
 use crate::kube::{ClusterAccess, Kube, KubeClient, leases};
 
-/// A pod's grace period is 30 s; kubelet that missed a change of its folder looks again after 20 s.
+/// How long to wait for a static pod to exit. Its grace period is 30 s, and kubelet rescans the
+/// manifest directory after 20 s if it missed the change.
 const END: Duration = Duration::from_secs(60);
 
-/// Between two looks at who is still there.
+/// The interval between checks whether a component is still listening.
 const LOOKS: Duration = Duration::from_millis(250);
 
-/// How long one may take to accept a connection from its own machine.
+/// The timeout for connecting to a component on localhost.
 const CONNECT: Duration = Duration::from_secs(1);
 
-/// Waits until controller manager and scheduler have ended.
+/// Waits until the controller manager and the scheduler have exited.
 ///
 /// # Errors
-/// One has not within a minute.
+///
+/// Fails if either is still running after a minute.
 pub async fn controllers_end() -> Result<(), NodeError> {
     for (name, port) in CONTROLLERS {
         let ended = async {
@@ -37,10 +39,11 @@ pub async fn controllers_end() -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Waits until nobody serves the API here.
+/// Waits until the local API server no longer listens.
 ///
 /// # Errors
-/// It is served for a minute still.
+///
+/// Fails if it is still listening after a minute.
 pub async fn api_server_ends(kube: &Kube, access: &ClusterAccess) -> Result<(), NodeError> {
     let ended = async {
         while kube.ready(access).await != Probe::Absent {
@@ -52,10 +55,11 @@ pub async fn api_server_ends(kube: &Kube, access: &ClusterAccess) -> Result<(), 
         .map_err(|_| late("kube-apiserver"))
 }
 
-/// Waits for the end of pods, and no longer once nobody is there to end them.
+/// Waits for pods to exit, but gives up if kubelet stops, because nothing would stop the pods then.
 ///
 /// # Errors
-/// That of the end, or that kubelet is away.
+///
+/// Returns the error of `ended`, or an error that kubelet is not running.
 pub async fn unless_left_alone(
     ended: impl Future<Output = Result<(), NodeError>>,
     kubelet_away: impl Future<Output = ()>,
@@ -64,24 +68,25 @@ pub async fn unless_left_alone(
         biased;
         ended = ended => ended,
         () = kubelet_away => Err(NodeError::Kube {
-            operation: "wait for the end of",
+            operation: "wait for the shutdown of",
             object: "pods".to_owned(),
-            why: "kubelet, which would end them, does not run; the machine goes down with them".to_owned(),
+            why: "kubelet is not running and cannot stop the pods; the machine shuts down with the pods still running".to_owned(),
         }),
     }
 }
 
-/// Lets others take over at once what this machine's controllers held: they have ended. With power gone
-/// in between a lease ends by itself, 15 s after its holder was last heard of.
+/// Releases the leases of this machine's stopped controllers, so that other control planes take
+/// over immediately. After a power cut, a lease instead expires 15 s after its last renewal.
 ///
 /// # Errors
-/// The API did not answer, or refused, for one of them. The other is given up all the same.
+///
+/// Fails if the API request for either lease fails. The other lease is still released.
 pub async fn give_leases_up(
     client: Result<KubeClient, String>,
     hostname: &str,
 ) -> Result<(), NodeError> {
     let fail = |object: String, why| NodeError::Kube {
-        operation: "give up",
+        operation: "release",
         object,
         why,
     };
@@ -95,7 +100,8 @@ pub async fn give_leases_up(
     given
 }
 
-/// A controller's name for itself: the machine's, and what tells one process from the next.
+/// Whether a lease holder is a controller on this machine. Its identity is the hostname, an
+/// underscore and a per-process ID.
 fn is_of(holder: &str, hostname: &str) -> bool {
     let rest = holder.strip_prefix(hostname);
     rest.is_some_and(|rest| rest.starts_with('_'))
@@ -113,10 +119,10 @@ pub(crate) async fn listens(port: u16) -> bool {
 
 fn late(name: &str) -> NodeError {
     NodeError::Kube {
-        operation: "wait for the end of",
+        operation: "wait for the shutdown of",
         object: format!("pod {name}"),
         why: format!(
-            "it is there still after {} s; the machine goes down with it",
+            "the pod is still running after {} s; the machine shuts down anyway",
             END.as_secs()
         ),
     }

@@ -1,4 +1,4 @@
-//! Requests of kubelets for the certificates that they serve with.
+//! Watches and approves kubelets' certificate signing requests (CSRs) for serving certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,10 +18,11 @@ use crate::NodeError;
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// More than any kubelet's, in base64: what is longer is not even read.
+/// The maximum length of a base64-encoded request. No kubelet's request is this long, and a longer
+/// one is not parsed.
 const LONGEST: usize = 16 * 1024;
 
-/// A request for a certificate.
+/// A CertificateSigningRequest, with only the fields that the agent reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Csr {
@@ -30,7 +31,7 @@ struct Csr {
     status: RequestStatus,
 }
 
-/// What is asked, and by whom: the API server writes that itself.
+/// The `spec` of a CSR. The API server itself fills in the requester's username and groups.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Spec {
@@ -49,7 +50,7 @@ struct RequestStatus {
 }
 
 impl Csr {
-    /// Whether nobody has approved or denied it, its signer has not failed, and it is for kubelet's.
+    /// Whether this is a kubelet serving CSR that has not been approved, denied, failed or issued.
     fn is_open(&self) -> bool {
         let decides =
             |c: &ObjectCondition| matches!(c.kind.as_str(), "Approved" | "Denied" | "Failed");
@@ -58,7 +59,7 @@ impl Csr {
             && !self.status.conditions.iter().any(decides)
     }
 
-    /// As it is judged.
+    /// Converts the CSR to the form that the planner evaluates.
     fn seen(self) -> ServingRequest {
         let spec = self.spec;
         let made = self.metadata.creation_timestamp.unwrap_or_default();
@@ -76,23 +77,23 @@ impl Csr {
 
 fn asked(request: &str) -> Result<machine_pki::RequestFacts, String> {
     if request.len() > LONGEST {
-        return Err(format!("it is longer than {LONGEST} bytes"));
+        return Err(format!("the request is longer than {LONGEST} bytes"));
     }
     let pem = BASE64.decode(request.as_bytes()).ok();
     let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
-    let pem = pem.ok_or("it is no text in base64")?;
+    let pem = pem.ok_or("the request is not base64-encoded text")?;
     machine_pki::inspect_request(&pem).map_err(|e| e.to_string())
 }
 
-/// What was said of requests, by who made them.
+/// The reasons that were reported for not approving CSRs, by requester.
 type ServingRemarks = BTreeMap<String, BTreeSet<String>>;
 
-/// What was said in this run of the agent of requests that are left alone.
+/// Remembers which reasons for not approving a CSR this run of the agent has already reported.
 #[derive(Default)]
 pub struct SaidRemarks(Mutex<ServingRemarks>);
 
 impl SaidRemarks {
-    /// Says so once more.
+    /// Records that `why` was reported about a CSR from `requester`.
     pub fn note(&self, whom: &str, why: &str) {
         let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         told.entry(whom.to_owned())
@@ -100,7 +101,7 @@ impl SaidRemarks {
             .insert(why.to_owned());
     }
 
-    /// All of it. What was said of who has no request left is forgotten.
+    /// Returns all reported reasons, after dropping those of requesters that have no pending CSR.
     pub fn of(&self, open: &Probe<Arc<[ServingRequest]>>) -> ServingRemarks {
         let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Probe::Seen(open) = open
@@ -114,15 +115,16 @@ impl SaidRemarks {
 }
 
 impl Kube {
-    /// Those that nobody has decided on, as the watch knows them, `Absent` while nobody watches; and
-    /// what was said of such.
+    /// Returns the pending serving CSRs from the watch cache, or `Absent` while no watch is
+    /// running, and the reasons already reported about them.
     pub fn serving(&self) -> (Probe<Arc<[ServingRequest]>>, ServingRemarks) {
         let open = self.serving.all().map_or(Probe::Absent, Probe::Seen);
         let told = self.told.of(&open);
         (open, told)
     }
 
-    /// News of requests, until the connection ends; the first is that it began.
+    /// Watches serving CSRs and yields an item for each change, until the connection closes. The
+    /// first item signals that the watch has started.
     pub async fn serving_changes(
         &self,
         access: &ClusterAccess,
@@ -132,7 +134,8 @@ impl Kube {
         changes.map_err(|e| e.to_string())
     }
 
-    /// Carries out what was decided on a request.
+    /// Carries out the planner's decision on a CSR: approves it, or records that the reason for not
+    /// approving it was reported.
     pub async fn decide(&self, access: &ClusterAccess, action: &Action) -> Result<(), NodeError> {
         match action {
             Action::ApproveServing { name, uid, node } => {
@@ -143,8 +146,8 @@ impl Kube {
                 };
                 let client = self.client(access).map_err(fail)?;
                 let done = approve(&client, name, uid, node).await;
-                // The watch says so too, a moment later: until then it must not look as if it were
-                // left to do.
+                // Remove the CSR from the cache now, so that it does not look pending until the
+                // watch event arrives.
                 if done.map_err(|e| fail(e.to_string()))? {
                     self.serving.gone(name);
                 }
@@ -162,7 +165,7 @@ async fn changes(
 ) -> Result<impl Stream<Item = ()> + use<>, Error> {
     let of = escaped(&format!("spec.signerName={SIGNER}"));
     let path = format!("{REQUESTS}?fieldSelector={of}");
-    // From the API server's cache: that is new enough, and costs etcd nothing.
+    // List from the API server's cache, which is recent enough and puts no load on etcd.
     let cached = format!("{path}&resourceVersion=0");
     let listed = client.get::<List<Csr>>(&cached).await?;
     let events = client.watch::<Csr>(&path, listed.version()).await?;
@@ -180,8 +183,8 @@ async fn changes(
     Ok(stream::once(std::future::ready(())).chain(news))
 }
 
-/// Whether it needs nothing more: one that somebody has decided on, or that is gone, does not; one that
-/// somebody changes at the same time is looked at again.
+/// Approves a CSR and returns whether it is done with: approved, otherwise decided or deleted.
+/// Returns `false` after a conflict, so that it is evaluated again.
 async fn approve(client: &KubeClient, name: &str, uid: &str, node: &str) -> Result<bool, Error> {
     match approved(client, name, uid, node).await {
         Err(Error::Refused { code: 409, .. }) => Ok(false),
@@ -194,7 +197,7 @@ async fn approved(client: &KubeClient, name: &str, uid: &str, node: &str) -> Res
     let path = format!("{REQUESTS}/{}", escaped(name));
     let whole = client.get::<Value>(&path).await?;
     let csr = Csr::deserialize(&whole).map_err(|e| Error::Unreadable(e.to_string()))?;
-    // One that was made anew under the same name has not been judged.
+    // A CSR that was recreated under the same name has not been evaluated yet.
     if csr.metadata.uid != uid {
         return Ok(false);
     }
@@ -211,7 +214,7 @@ async fn approved(client: &KubeClient, name: &str, uid: &str, node: &str) -> Res
         "reason": "NodeServing",
         "message": format!("its names and addresses are those of node {node}"),
     }));
-    // The version makes a concurrent change a conflict, and so is another object of the same name.
+    // With the resource version, a concurrent change or a recreated object causes a conflict.
     let patch = json!({
         "metadata": { "resourceVersion": csr.metadata.resource_version },
         "status": { "conditions": conditions },

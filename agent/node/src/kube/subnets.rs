@@ -1,4 +1,4 @@
-//! Pod subnets, given to nodes before there is a controller manager that does.
+//! Assigns pod CIDRs to Nodes before a controller manager is running to do so.
 
 use ipnet::IpNet;
 use machine_plan::render::CONTROLLERS;
@@ -10,13 +10,14 @@ use super::{
 };
 use crate::NodeError;
 
-/// After so long nothing more is asked for under a lease, and the API server is given as long again for
-/// what it was asked: together well before the lease ends.
+/// How long after acquiring the lease a request may still be sent. The API server gets the same
+/// time to process it, so both end well before the lease expires.
 const SURE: Duration = Duration::from_secs(leases::LASTS / 3);
 
 impl Kube {
-    /// Gives a node its pod subnets, under the lease by which a controller manager leads: who leads next
-    /// reads what nodes have before it gives any. The API server refuses other ones than a node has.
+    /// Assigns pod CIDRs to a Node while holding the controller manager's leader lease, so that the
+    /// next leader sees them before it allocates any. The API server refuses to change a Node's
+    /// existing CIDRs.
     pub async fn assign_pod_cidrs(
         &self,
         access: &ClusterAccess,
@@ -34,20 +35,21 @@ impl Kube {
         let until = Instant::now() + SURE;
         leases::take(&client, lease, hostname).await.map_err(fail)?;
         match given(&client, name, cidrs, until).await {
-            // What became of it is known.
+            // The outcome is known, so the lease can be released.
             Ok(refused) => {
                 let ours = |holder: &str| holder == leases::holder(hostname);
                 let up = leases::give_up(&client, lease, ours).await;
                 refused.map_or(Ok(()), Err).map_err(fail)?;
                 up.map_err(|e| fail(e.to_string()))
             }
-            // Nobody leads until the lease ends by itself.
+            // The outcome is unknown, so let the lease expire before anyone else leads.
             Err(why) => Err(fail(why)),
         }
     }
 }
 
-/// Why it is not given, where that is certain; an error where what became of it is not.
+/// Patches the Node's pod CIDRs. Returns `Ok(Some(reason))` if they were certainly not assigned,
+/// and an error if the outcome is unknown.
 async fn given(
     client: &KubeClient,
     name: &str,
@@ -57,7 +59,7 @@ async fn given(
     let nodes = match timeout_at(until, client.get::<List<NodeObject>>(NODES)).await {
         Ok(Ok(nodes)) => nodes.items(),
         Ok(Err(why)) => return Ok(Some(why.to_string())),
-        Err(_) => return Ok(Some("the nodes were not told in time".to_owned())),
+        Err(_) => return Ok(Some("the API server did not list the nodes in time".to_owned())),
     };
     let mut others = nodes.iter().filter(|node| node.metadata.name != name);
     let overlaps = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
@@ -69,10 +71,10 @@ async fn given(
     };
     if let Some(other) = others.find(has) {
         let other = &other.metadata.name;
-        return Ok(Some(format!("node {other} has one of them by now")));
+        return Ok(Some(format!("node {other} now has an overlapping pod subnet")));
     }
     if Instant::now() >= until {
-        return Ok(Some("the lease is too old by now".to_owned()));
+        return Ok(Some("too little time is left on the controller manager's lease".to_owned()));
     }
     let patch = json!({ "spec": { "podCIDR": cidrs.first(), "podCIDRs": cidrs } });
     let path = format!("{}?timeout={}s", node_path(name), SURE.as_secs());

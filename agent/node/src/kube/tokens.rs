@@ -1,4 +1,5 @@
-//! Bootstrap tokens, as the cluster keeps them: Secrets of a type of their own.
+//! Creates, lists and deletes bootstrap tokens, which Kubernetes stores as Secrets of a dedicated
+//! type.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -13,61 +14,61 @@ use super::client::{KubeClient, escaped};
 use super::error::Error;
 use super::objects::{List, Metadata};
 
-/// What the cluster says of a token, without what is secret of it.
+/// A bootstrap token as listed from the cluster, without its secret part.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TokenSeen {
-    /// Its first six characters.
+    /// The token's public ID, which is its first six characters.
     pub id: String,
-    /// Milliseconds since the epoch; `None`: never.
+    /// The expiry time in milliseconds since the Unix epoch, or `None` if the token never expires.
     pub expires_ms: Option<i64>,
-    /// As it was given.
+    /// The description that was given when the token was created.
     pub description: String,
-    /// What it is good for.
+    /// The token's allowed usages, such as `authentication` and `signing`.
     pub usages: Vec<String>,
-    /// The groups that its bearer is in.
+    /// The extra groups in which the token's bearer is authenticated.
     pub groups: Vec<String>,
-    /// Why it is of no use; empty where it is.
+    /// The reason why the token is unusable, or an empty string if it is usable.
     pub problem: String,
 }
 
-/// Why the cluster did not do it.
+/// A failure to create, list or delete a bootstrap token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Another one has this id.
-    #[error("there is another token {0} already: delete it first, or choose another id")]
+    /// A different token with this ID already exists.
+    #[error("a different token with id {0} already exists: delete it first, or choose another id")]
     Exists(String),
-    /// None has this id.
-    #[error("there is no token {0}: machinectl token list shows those that there are")]
+    /// No token with this ID exists.
+    #[error("token {0} does not exist: list the tokens with machinectl token list")]
     Unknown(String),
-    /// The API server was not reached, or refused.
+    /// The API server was unreachable or rejected the request.
     #[error("cannot {operation} {object}: {why}")]
     Cluster {
-        /// What was tried.
+        /// The verb that follows "cannot" in the message.
         operation: &'static str,
-        /// With what.
+        /// The affected token or tokens.
         object: String,
-        /// What stood in the way.
         why: String,
     },
 }
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 
-/// Of a Secret only what is read here.
+/// A bootstrap token's Secret, with only the fields that are read here.
 #[derive(Deserialize)]
 struct TokenObject {
     #[serde(default)]
     metadata: Metadata,
-    /// Base64.
+    /// The Secret's values, base64-encoded.
     #[serde(default)]
     data: BTreeMap<String, Secret>,
 }
 
-/// Makes one. The same one again is no other.
+/// Creates a bootstrap token. Succeeds if an identical token already exists.
 pub async fn create(client: &KubeClient, id: &str, secret: &Value) -> Result<(), TokenError> {
     let fail = |error: Error| failed("make", format!("token {id}"), &error);
     match client.post(SECRETS, secret).await {
-        // Perhaps by this very call: an answer that got lost is asked for again.
+        // This call may have created the token itself, because a request is resent if its response
+        // is lost.
         Err(Error::Refused { code: 409, .. }) => {
             let there = client.get::<TokenObject>(&path(id)).await.map_err(fail)?;
             if same(&there, secret) {
@@ -80,7 +81,7 @@ pub async fn create(client: &KubeClient, id: &str, secret: &Value) -> Result<(),
     }
 }
 
-/// All of them, by id.
+/// Lists all bootstrap tokens, sorted by ID.
 pub async fn list(client: &KubeClient) -> Result<Vec<TokenSeen>, TokenError> {
     let fail = |error: Error| failed("list", "tokens".to_owned(), &error);
     let all = format!("{SECRETS}?fieldSelector=type%3D{}", escaped(TOKEN_TYPE));
@@ -91,7 +92,7 @@ pub async fn list(client: &KubeClient) -> Result<Vec<TokenSeen>, TokenError> {
     Ok(seen)
 }
 
-/// Takes one away.
+/// Deletes the bootstrap token with this ID.
 pub async fn delete(client: &KubeClient, id: &str) -> Result<(), TokenError> {
     match client.delete(&path(id)).await {
         Err(Error::Refused { code: 404, .. }) => Err(TokenError::Unknown(id.to_owned())),
@@ -144,28 +145,30 @@ impl TokenObject {
         }
     }
 
-    /// When it ends, and what is wrong with that.
+    /// Returns the expiry time, and a problem message if the token has expired or the time is
+    /// invalid.
     fn expires(&self, now: SystemTime) -> (Option<i64>, Option<String>) {
         if !self.data.contains_key("expiration") {
             return (None, None);
         }
         let text = self.text("expiration").unwrap_or_default();
         let Ok(expires) = text.parse::<jiff::Timestamp>() else {
-            return (None, Some("its expiration is no time".to_owned()));
+            return (None, Some("the token's expiration is not a valid timestamp".to_owned()));
         };
         let over = SystemTime::from(expires) <= now;
-        let over = over.then(|| "it has expired".to_owned());
+        let over = over.then(|| "the token has expired".to_owned());
         (Some(expires.as_millisecond()), over)
     }
 
-    /// The API server finds a token by its Secret's name alone.
+    /// Returns a problem message if the Secret's name does not match the token ID. The API server
+    /// finds a token only by that name.
     fn misnamed(&self) -> Option<String> {
         let (name, id) = (
             &self.metadata.name,
             self.text("token-id").unwrap_or_default(),
         );
         let right = is_token_id(&id) && *name == token_object(&id);
-        (!right).then(|| format!("its Secret {name} is not named after its id"))
+        (!right).then(|| format!("the name of Secret {name} does not match the token's id"))
     }
 
     fn text(&self, key: &str) -> Option<String> {

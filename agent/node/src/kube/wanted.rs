@@ -1,4 +1,4 @@
-//! Which of the objects that a config wants are applied.
+//! Decides for each object from the config whether to apply it, and applies it.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,16 +12,18 @@ use super::remembered::Remembered;
 use super::resource::Resources;
 use super::{Error, KubeClient, Patch};
 
-/// The objects that a config wants, and what the cluster remembers of them.
+/// Applies the config's objects, taking into account the cluster's record of what was applied
+/// before.
 pub struct Wanted<'a> {
     client: KubeClient,
     resources: Resources,
     objects: &'a [Value],
     kept: &'a BTreeMap<String, Kept>,
     before: Remembered,
-    /// Whether what is there is of a later release.
+    /// Whether the objects in the cluster come from a newer release than this machine's.
     newer: bool,
-    /// Workloads of add-ons that people have taken away before any machine of ours was there, by their keys.
+    /// The keys of add-on workloads that users deleted before the first `machined` node joined the
+    /// cluster.
     gone: BTreeSet<String>,
 }
 
@@ -57,7 +59,8 @@ impl<'a> Wanted<'a> {
         Ok(wanted)
     }
 
-    /// Whether an add-on's access is there that somebody else has given, such as kubeadm, and no workload that would use it.
+    /// Whether the add-on's ClusterRoleBinding was created by another tool, such as kubeadm, and
+    /// its workload no longer exists.
     async fn is_left_of_another(&mut self, access: &Value, serves: &str) -> Result<bool, Error> {
         let path = self.resources.path(&self.client, access).await?;
         match self.client.get::<OwnedObject>(&path).await {
@@ -69,7 +72,7 @@ impl<'a> Wanted<'a> {
         let Some(workload) = objects.find(|one| object_key(one) == serves) else {
             return Ok(false);
         };
-        // kubeadm's CoreDNS is a Deployment.
+        // kubeadm deploys CoreDNS as a Deployment.
         for kind in ["DaemonSet", "Deployment"] {
             let mut workload = workload.clone();
             workload["kind"] = kind.into();
@@ -81,7 +84,8 @@ impl<'a> Wanted<'a> {
         Ok(true)
     }
 
-    /// Whether an object came, or is somebody else's, and what to remember of it.
+    /// Applies one object, unless it should be left alone. Returns the entry to store in the
+    /// record, or `None` to leave the record unchanged.
     pub async fn apply(&mut self, object: &Value) -> Result<Option<Applied>, Error> {
         let path = self.resources.path(&self.client, object).await?;
         let key = object_key(object);
@@ -93,7 +97,7 @@ impl<'a> Wanted<'a> {
         {
             return Ok(now);
         }
-        // What the config says now counts in any release.
+        // Leave a newer release's object alone, unless the config's settings for it have changed.
         let word = |one: Option<&Applied>| one.map(|one| one.said.clone());
         if self.newer
             && word(now.as_ref()) == word(self.before.get(&key))
@@ -120,14 +124,14 @@ impl<'a> Wanted<'a> {
         match self.client.patch(&path, Patch::Apply, &object).await {
             Err(Error::Refused { code: 409, .. }) if !force => {
                 let object = object_name(&object);
-                tracing::info!("left {object} as somebody else has it");
+                tracing::info!("did not apply {object}: another field manager owns conflicting fields");
             }
             done => done?,
         }
         Ok(now)
     }
 
-    /// How many there are of a program is people's, or an autoscaler's.
+    /// Keeps the existing replica count, which a user or an autoscaler may have changed.
     async fn keep_replicas(&self, path: &str, object: &mut Cow<'_, Value>) -> Result<(), Error> {
         if object["spec"]["replicas"].is_number() {
             let there = self.client.get::<Value>(path).await?;
@@ -136,7 +140,7 @@ impl<'a> Wanted<'a> {
         Ok(())
     }
 
-    /// Whether the object of that key is there, or never was.
+    /// Whether the workload with this key exists, or has never been applied.
     async fn is_served(&mut self, key: &str) -> Result<bool, Error> {
         let known = self.before.get(key).is_some();
         let mut objects = self.objects.iter();

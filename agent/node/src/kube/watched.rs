@@ -1,5 +1,5 @@
-//! What a watch of many objects has said, for as long as it goes on: a look need not list them, and
-//! costs the same however many there are.
+//! A cache of objects that a watch keeps current. A reconcile pass reads the cache instead of
+//! listing the objects, so its cost does not grow with their number.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use machine_plan::observed::PeerSeen;
 use machine_plan::serving::ServingRequest;
 
-/// What has a name.
+/// An object that the watch cache can index by name.
 pub trait Named: Clone + PartialEq {
-    /// Its name.
+    /// Returns the name that identifies the object in the cache.
     fn name(&self) -> &str;
 }
 
@@ -25,16 +25,17 @@ impl Named for ServingRequest {
     }
 }
 
-/// What there is, and what a look was told of it last: it is told the same until something changes.
+/// The cached objects, and the last list that was returned, which is reused until an object
+/// changes.
 struct WatchedObjects<T> {
     all: BTreeMap<String, T>,
     told: Option<(String, Arc<[T]>)>,
 }
 
-/// Between the watch and the looks.
+/// A cache that a watch writes and reconcile passes read. It is empty while no watch is running.
 pub struct Watched<T: Named>(Arc<Mutex<Option<WatchedObjects<T>>>>);
 
-/// The watch's end. Dropped, nothing is known any more.
+/// The handle through which a running watch updates the cache. Dropping it clears the cache.
 pub struct ShutdownOrder<T: Named>(Watched<T>);
 
 impl<T: Named> Default for Watched<T> {
@@ -44,7 +45,8 @@ impl<T: Named> Default for Watched<T> {
 }
 
 impl<T: Named> Watched<T> {
-    /// A watch goes on from these, which are all.
+    /// Fills the cache with a complete list of objects, and returns the handle for the watch that
+    /// follows.
     pub fn begin(&self, all: impl IntoIterator<Item = T>) -> ShutdownOrder<T> {
         let named = |one: T| (one.name().to_owned(), one);
         *self.lock() = Some(WatchedObjects {
@@ -54,13 +56,13 @@ impl<T: Named> Watched<T> {
         ShutdownOrder(Self(Arc::clone(&self.0)))
     }
 
-    /// All of them; `None` while nobody watches.
+    /// Returns all objects, or `None` while no watch is running.
     pub fn all(&self) -> Option<Arc<[T]>> {
-        // Nothing has no name.
+        // No object has an empty name, so this excludes nothing.
         self.others("")
     }
 
-    /// All but this one; `None` while nobody watches.
+    /// Returns all objects except the named one, or `None` while no watch is running.
     pub fn others(&self, this: &str) -> Option<Arc<[T]>> {
         let mut known = self.lock();
         let known = known.as_mut()?;
@@ -75,7 +77,8 @@ impl<T: Named> Watched<T> {
         Some(others)
     }
 
-    /// One is gone, by this machine's own doing or as the watch says; says whether it was there.
+    /// Removes an object that was deleted or that this machine has handled. Returns whether it was
+    /// in the cache.
     pub fn gone(&self, name: &str) -> bool {
         let mut known = self.lock();
         known.as_mut().is_some_and(|known| {
@@ -91,7 +94,7 @@ impl<T: Named> Watched<T> {
 }
 
 impl<T: Named> ShutdownOrder<T> {
-    /// One is there, or is another; says whether that is news.
+    /// Adds or updates an object. Returns whether the cache changed.
     pub fn seen(&self, one: T) -> bool {
         let mut known = self.0.lock();
         let Some(known) = known
@@ -105,7 +108,7 @@ impl<T: Named> ShutdownOrder<T> {
         true
     }
 
-    /// One is gone; says whether it was there.
+    /// Removes an object. Returns whether it was in the cache.
     pub fn gone(&self, name: &str) -> bool {
         self.0.gone(name)
     }

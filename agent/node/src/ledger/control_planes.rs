@@ -1,5 +1,5 @@
-//! Where the cluster's control planes are, as this machine has last heard: with it a machine finds
-//! them after a power cut also while the cluster's endpoint leads nowhere.
+//! Stores the last known addresses of the cluster's control planes. With them, a machine can find
+//! the control planes after a power cut even if the cluster's endpoint is unreachable.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -17,7 +17,8 @@ struct Kept {
     addresses: Vec<IpAddr>,
 }
 
-// Only a memory: without it the endpoint is asked, so what is damaged is as if it were not there.
+// A damaged file is treated as missing. It is only a cache, and without it the machine uses the
+// endpoint.
 pub(super) fn read(directory: &Path) -> Vec<IpAddr> {
     let kept: Kept = std::fs::read(directory.join(FILE))
         .ok()

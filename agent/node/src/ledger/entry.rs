@@ -1,4 +1,4 @@
-//! One generation on disk and in memory.
+//! A config generation, in memory and as files in the ledger.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,65 +12,69 @@ use sha2::{Digest, Sha256};
 use super::{Acceptance, LedgerError, Now, Witnesses, io, witnesses};
 use crate::durable;
 
-/// What beside a generation says that it has to prove itself.
+/// The extension of the file that marks a generation as being in a network trial.
 const UNPROVEN: &str = "unproven";
 
 const HEADER: &str = "machined-ledger/v1 sha256:";
 
-/// When a generation takes force.
+/// The apply mode of a config, which determines when it becomes active.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// At once.
+    /// The config becomes active immediately.
     Auto,
-    /// At the next boot.
+    /// The config becomes active at the next boot.
     Staged,
-    /// At once, until this moment of this boot unless confirmed.
+    /// The config becomes active immediately, and is reverted after a timeout or a reboot unless it
+    /// is confirmed.
     Try {
-        /// Milliseconds from acceptance.
+        /// The time allowed for confirmation, in milliseconds after the config was accepted.
         timeout_ms: u64,
     },
 }
 
-/// What is known of a generation besides its document.
+/// The metadata of one config generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
-    /// From 1, without gaps in what was acknowledged.
+    /// The generation number. Numbers start at 1, and acknowledged generations have no gaps.
     pub number: u64,
-    /// Wall clock at acceptance, milliseconds since the epoch; for people only.
+    /// When the config was accepted, in milliseconds since the Unix epoch. It is only
+    /// informational.
     pub accepted_ms: i64,
-    /// The sender's wall clock, milliseconds since the epoch, where it told it.
+    /// The sender's wall clock time in milliseconds since the Unix epoch, if the sender provided
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent_ms: Option<i64>,
-    /// Who sent it.
+    /// The identity of the client that sent the config.
     pub by: String,
-    /// How it takes force.
+    /// The apply mode with which the config was sent.
     pub mode: Mode,
-    /// The boot it was accepted in.
+    /// The ID of the boot in which the config was accepted.
     pub boot_id: String,
-    /// CLOCK_BOOTTIME at acceptance, milliseconds.
+    /// When the config was accepted, in milliseconds since boot (`CLOCK_BOOTTIME`).
     pub boottime_ms: u64,
-    /// Whether objects that it leaves out go from the cluster. Earlier releases left them there, and people may count on those.
+    /// Whether objects that this config no longer lists are deleted from the cluster. Earlier
+    /// releases did not delete them, and users may rely on those objects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_objects_back: bool,
 }
 
-/// A generation's state, derived.
+/// The state of a config generation, derived from its mode, its marker files and the current time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// For good.
+    /// The generation is permanent.
     Confirmed,
-    /// In force until its time is over.
+    /// The generation is active until its `try` timeout expires.
     Trying,
-    /// Waits for the next boot.
+    /// The generation becomes active at the next boot.
     Staged,
-    /// Was not confirmed in time.
+    /// The generation was not confirmed in time, or failed its network trial.
     Reverted,
 }
 
 impl State {
-    /// The word used in the API.
+    /// Returns the state's name as it appears in the API.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Confirmed => "confirmed",
@@ -81,20 +85,20 @@ impl State {
     }
 }
 
-/// A readable generation.
+/// A config generation that was read from the ledger, with its text and its parsed form.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// Its metadata.
+    /// The generation's number and other metadata.
     pub generation: Generation,
-    /// The document stream as accepted; it may hold secrets.
+    /// The config's YAML text as it was accepted. It may contain secrets.
     pub text: Secret,
-    /// What it says, on this image.
+    /// The parsed config, with its versions resolved for the running image.
     pub bundle: Bundle,
-    /// Hex SHA-256 of the document.
+    /// The SHA-256 digest of `text`, in hexadecimal.
     pub digest: String,
     pub(super) confirmed: bool,
     pub(super) reverted: bool,
-    /// Whom it has to hear from before it is kept.
+    /// The peers that must respond before this generation is kept, if it has a network trial.
     pub(super) unproven: Option<Witnesses>,
 }
 
@@ -128,11 +132,12 @@ impl Entry {
     }
 
     pub(super) fn write(&self, directory: &Path) -> Result<(), LedgerError> {
-        // First: without the document it says nothing, and the document is never there without it.
+        // Write the trial file first. It has no effect without the generation file, and the
+        // generation must never exist without it.
         let unproven = file(directory, self.generation.number, UNPROVEN);
         match self.unproven {
             Some(witnesses) => witnesses::keep(&unproven, witnesses)?,
-            // One that was not written in the end may have left its own.
+            // A failed earlier write of this generation number may have left a trial file.
             None => drop(durable::remove(&unproven)),
         }
         let path = file(directory, self.generation.number, "generation");
@@ -146,17 +151,17 @@ impl Entry {
     fn read(path: &Path) -> Result<Self, String> {
         let whole = std::fs::read_to_string(path).map_err(|e| e.to_string())?;
         let whole = Secret::new(whole);
-        let (header, body) = whole.expose().split_once('\n').ok_or("it has no header")?;
+        let (header, body) = whole.expose().split_once('\n').ok_or("the file has no header line")?;
         let digest = header
             .strip_prefix(HEADER)
-            .ok_or("it is not a version 1 ledger file")?;
+            .ok_or("the file is not a version 1 ledger file")?;
         if digest != hex(body.as_bytes()) {
-            return Err("its checksum does not match".to_owned());
+            return Err("the file's checksum does not match its content".to_owned());
         }
-        let (meta, text) = body.split_once('\n').ok_or("it has no document")?;
+        let (meta, text) = body.split_once('\n').ok_or("the file contains no config")?;
         let generation: Generation = serde_json::from_str(meta).map_err(|e| e.to_string())?;
         let bundle = machine_config::read_stored(text.as_bytes())
-            .map_err(|problems| format!("its document is not valid to this version: {problems}"))?;
+            .map_err(|problems| format!("the stored config is not valid for this version of the agent: {problems}"))?;
         Ok(Self {
             confirmed: path.with_extension("confirmed").exists(),
             reverted: path.with_extension("reverted").exists(),
@@ -171,9 +176,9 @@ impl Entry {
 
 type ReadEntries = (Vec<Arc<Entry>>, Vec<(u64, String)>, u64);
 
-/// All generations in a directory: readable entries oldest first, complaints,
-/// and the highest number seen in any file's name, readable or not, so that a
-/// number is never given twice.
+/// Reads all generations in a directory. Returns the readable entries, oldest first, an error
+/// message for each unreadable file, and the highest number in any file name, so that no number is
+/// reused.
 pub(super) fn read_all(directory: &Path) -> Result<ReadEntries, LedgerError> {
     let (mut entries, mut unreadable, mut newest) = (Vec::new(), Vec::new(), 0);
     for item in std::fs::read_dir(directory).map_err(io("list", directory))? {
@@ -188,7 +193,7 @@ pub(super) fn read_all(directory: &Path) -> Result<ReadEntries, LedgerError> {
         newest = newest.max(number.unwrap_or(0));
         match Entry::read(&path) {
             Ok(entry) => entries.push(Arc::new(entry)),
-            // One whose name is no number may be of any time.
+            // A file without a number in its name could be of any age, so treat it as the newest.
             Err(why) => unreadable.push((
                 number.unwrap_or(u64::MAX),
                 format!("{}: {why}", path.display()),
@@ -205,7 +210,7 @@ pub(super) fn mark(directory: &Path, number: u64, what: &str) -> Result<(), Ledg
 }
 
 pub(super) fn remove(directory: &Path, number: u64) {
-    // The document last: a mark without a document is ignored.
+    // Remove the generation file last. A marker without a generation file is ignored.
     for what in ["confirmed", "reverted", UNPROVEN, "generation"] {
         let _ = std::fs::remove_file(file(directory, number, what));
     }

@@ -1,5 +1,5 @@
-//! Orders about this machine's member of etcd, and the snapshot that one may come with. One order is
-//! on record at a time: a new one takes the place of the last, carried out or not.
+//! Stores operations on this machine's etcd member, and the snapshot that a recovery may include.
+//! Only one operation is stored at a time: a new one replaces the previous one, finished or not.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use crate::durable;
 
 const FILE: &str = "etcd.order";
 
-/// How the snapshots' names begin; the digest follows.
+/// The name prefix of snapshot files. The snapshot's digest follows it.
 const SNAPSHOT: &str = "etcd-snapshot-";
 
 pub(super) fn read(directory: &Path) -> Result<Option<EtcdOrder>, LedgerError> {
@@ -29,7 +29,8 @@ pub(super) fn order(
     if let Some(last) = last.as_ref().filter(again) {
         return Ok(last.id.clone());
     }
-    // A clock that was set back must not make an id of before: it is in names of what is kept.
+    // Keep IDs increasing even if the clock was set back, because they appear in the names of
+    // directories that are kept.
     let after = last.map_or(0, |last| last.ordered_ms + 1);
     let ordered_ms = now.wall_ms.max(after);
     let boot = match verb {
@@ -66,10 +67,11 @@ pub(super) fn finish(directory: &Path, id: &str) -> Result<(), LedgerError> {
     Ok(())
 }
 
-/// Takes back that the machine stays out; what is open is called off.
+/// Cancels the open operation, or the effect of a finished leave that keeps this machine out of
+/// etcd.
 pub(super) fn forget(directory: &Path) -> Result<(), LedgerError> {
     if let Some(order) = read(directory)? {
-        // Its time stays on record: ids only grow.
+        // Keep the timestamp, so that later IDs are greater.
         let verb = EtcdVerb::Discard;
         write(
             directory,
@@ -85,21 +87,22 @@ pub(super) fn forget(directory: &Path) -> Result<(), LedgerError> {
     Ok(())
 }
 
-/// Where a snapshot of this digest is, or goes.
+/// Returns the path of the snapshot with this digest.
 pub(super) fn snapshot(directory: &Path, sha256: &str) -> PathBuf {
     directory.join(format!("{SNAPSHOT}{sha256}"))
 }
 
-/// Takes away what an agent left that ended between an order's end and the removal of its snapshot, or
-/// before there was an order. What cannot be read may still need its snapshot.
+/// Removes snapshots that were left when the agent stopped before it stored an operation or after
+/// it finished one. Removes nothing if the operation cannot be read, because it may still need its
+/// snapshot.
 pub(super) fn tidy_up(directory: &Path) {
     if let Ok(last) = read(directory) {
         tidy(directory, last.filter(|order| !order.done).as_ref());
     }
 }
 
-// It holds every Secret: none stays longer than its order. What cannot be removed now is by the next,
-// or by the next run of the agent.
+// A snapshot contains every Secret, so it must not outlive its operation. A failed removal is
+// retried by the next operation or the next run of the agent.
 fn tidy(directory: &Path, order: Option<&EtcdOrder>) {
     let needed = order.and_then(|order| match &order.verb {
         EtcdVerb::Recover(RecoverySource::Snapshot { sha256 }) => Some(snapshot(directory, sha256)),

@@ -1,5 +1,6 @@
-//! With which generation's extra settings each program has run, and which it has refused. A program that ends over
-//! those of a new one goes on with those of before, also after a power cut.
+//! Records which generation's extra settings each component has run with, and which it has
+//! rejected. A component that crashes with new settings falls back to the previous ones, also after
+//! a power cut.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,27 +13,27 @@ use super::LedgerError;
 const FILE: &str = "extras";
 const VERSION: u32 = 1;
 
-/// All that is kept of it.
+/// The stored history of which extra settings worked for each component and which did not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
     version: u32,
-    /// Who has run, by name, and with what.
+    /// The last settings with which each component ran successfully, by component name.
     pub ran: BTreeMap<String, Ran>,
-    /// Who has not.
+    /// The settings with which each component crashed, by component name.
     pub refused: BTreeMap<String, RefusedSettings>,
 }
 
-/// What a program has run with.
+/// Identifies the extra settings with which a component ran successfully.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ran {
-    /// The generation that said so.
+    /// The config generation that contained the settings.
     pub generation: u64,
-    /// The image's Kubernetes then: another may refuse the same.
+    /// The image's Kubernetes version at the time. Another version may reject the same settings.
     pub kubernetes: Option<String>,
 }
 
 impl Ran {
-    /// On this system's image.
+    /// Creates a record for `generation` and the running image's Kubernetes version.
     pub fn on(generation: u64, image: Option<KubernetesVersion>) -> Self {
         Self {
             generation,
@@ -41,16 +42,18 @@ impl Ran {
     }
 }
 
-/// What a program has refused.
+/// Identifies the extra settings with which a component crashed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedSettings {
-    /// The generation that said so; a later one is tried anew.
+    /// The config generation that contained the settings. The settings of a later generation are
+    /// tried again.
     pub generation: u64,
-    /// What the program said last.
+    /// The component's last log lines before it exited.
     pub log: Vec<String>,
 }
 
-// None where it was never kept. Of what is damaged, or a later release's, nothing is known.
+// Returns `None` if the file was never written, and an empty history if it is damaged or from a
+// newer release.
 pub(super) fn read(directory: &Path) -> Option<Extras> {
     let bytes = match std::fs::read(directory.join(FILE)) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return None,

@@ -1,8 +1,8 @@
-//! Which generation is in force: pure, from the entries and the present moment.
+//! Computes which generation is active, as a pure function of the entries and the current time.
 //!
-//! A try counts in CLOCK_BOOTTIME of the boot that accepted it, so a wrong wall
-//! clock neither shortens nor prolongs it, and a new boot ends it: whatever
-//! made the machine restart, it comes back with the last confirmed generation.
+//! A `try` timeout is measured with `CLOCK_BOOTTIME` of the boot that accepted the config, so a
+//! wrong wall clock cannot shorten or extend it. A reboot for any reason ends the try, and the
+//! machine comes back with the last confirmed generation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(super) fn state(entry: &Entry, now: &Now) -> State {
 
 const UNCONFIRMED: Evidence = Evidence::Silence(String::new());
 
-/// The terms of a try of this boot, and how long it has lasted.
+/// Returns the time limits and the elapsed time of a `try` that was accepted in this boot.
 fn trial(entry: &Entry, now: &Now) -> Option<(Terms, Duration)> {
     let Mode::Try { timeout_ms } = entry.generation.mode else {
         return None;
@@ -45,35 +45,35 @@ fn trial(entry: &Entry, now: &Now) -> Option<(Terms, Duration)> {
     })
 }
 
-/// Milliseconds until an unconfirmed try is over; 0 for anything else.
+/// Returns the milliseconds until an unconfirmed `try` expires, or 0 for any other generation.
 pub(super) fn left(entry: &Entry, now: &Now) -> u64 {
     let left = trial(entry, now).map(|(terms, passed)| terms.left(&UNCONFIRMED, passed));
     u64::try_from(left.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The newest one that is neither reverted nor waiting for the next boot.
+/// Returns the newest generation that is neither reverted nor waiting for the next boot.
 pub(super) fn current<'a>(entries: &'a [Arc<Entry>], now: &Now) -> Option<&'a Arc<Entry>> {
     let in_force = |e: &&Arc<Entry>| matches!(state(e, now), State::Confirmed | State::Trying);
     entries.iter().rev().find(in_force)
 }
 
-/// A generation that was in force before the one that is.
+/// A config generation that was active before the current one.
 #[derive(Debug, Clone)]
 pub struct Earlier {
-    /// It.
     pub entry: Arc<Entry>,
-    /// When another took its place, in milliseconds since the epoch.
+    /// When another generation replaced this one, in milliseconds since the Unix epoch.
     pub until_ms: i64,
-    /// Whether that was in this boot.
+    /// Whether the generation was replaced during this boot.
     pub this_boot: bool,
-    /// Whether objects that the other left out go from the cluster.
+    /// Whether objects that the replacing generation omits are deleted from the cluster.
     pub takes_objects_back: bool,
 }
 
-/// How long one that nobody answers any more is in force at most.
+/// The longest time that a generation stays active before a failed network trial reverts it.
 const UNPROVEN_MS: u64 = 600_000;
 
-/// Oldest first; one that a try went back to is there twice.
+/// Lists the previously active generations, oldest first. A generation to which a `try` fell back
+/// can appear twice.
 pub(super) fn earlier(entries: &[Arc<Entry>], now: &Now) -> Vec<Earlier> {
     let mut all = Vec::new();
     let mut before: Option<&Arc<Entry>> = None;
@@ -112,7 +112,8 @@ pub(super) fn trying(entries: &[Arc<Entry>], now: &Now) -> Option<u64> {
     (state(entry, now) == State::Trying).then_some(entry.generation.number)
 }
 
-/// The one in force, if it has to prove itself and there is one to go back to.
+/// Returns the active generation if it is in a network trial and there is a confirmed generation to
+/// roll back to.
 pub(super) fn unproven(entries: &[Arc<Entry>], now: &Now) -> Option<(u64, Witnesses)> {
     let entry = current(entries, now)?;
     let number = entry.generation.number;
@@ -133,7 +134,7 @@ pub(super) fn expired(entries: &[Arc<Entry>], now: &Now) -> Vec<u64> {
         .collect()
 }
 
-/// What every try falls back to.
+/// Returns the newest confirmed generation, to which every `try` falls back.
 pub(super) fn last_confirmed(entries: &[Arc<Entry>], now: &Now) -> Option<u64> {
     let sure = |e: &&Arc<Entry>| state(e, now) == State::Confirmed;
     entries.iter().rev().find(sure).map(|e| e.generation.number)

@@ -1,4 +1,5 @@
-//! Documents as this system's image runs them, by the minors that the machine keeps to.
+//! Stores the Kubernetes and etcd minor versions to which the machine is pinned, and resolves
+//! configs against them and the running image.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Inner, Ledger, LedgerError};
 
-/// Twice: a machine that forgot them would start an API server older than its data. The first that can be read counts.
+/// The pins are stored twice, because a machine that lost them would start an API server that is
+/// older than its data. The first readable file is used.
 const FILES: [&str; 2] = ["minors", "minors.copy"];
 const VERSION: u32 = 1;
 
@@ -20,7 +22,8 @@ struct Stored {
     pins: Pins,
 }
 
-/// What is kept, and what is wrong where no file can be read.
+/// Returns the stored pins. If neither file can be read, returns the defaults and the error, if
+/// there was one.
 pub(super) fn read(directory: &Path) -> (Pins, Option<String>) {
     let mut wrong = None;
     for file in FILES {
@@ -38,7 +41,7 @@ pub(super) fn files_differ(directory: &Path) -> bool {
     first != copy
 }
 
-/// The minors in a ledger's folder, for who does not open it.
+/// Reads the pinned minor versions from a ledger directory without opening the ledger.
 pub fn pins(directory: &Path) -> Pins {
     read(directory).0
 }
@@ -52,7 +55,8 @@ impl Inner {
 }
 
 impl Ledger {
-    /// Every document is read as one for this image, where that is known.
+    /// Sets the running image, if it is known, and resolves the versions of all stored configs
+    /// against it.
     pub fn on_image(mut self, image: Option<Image>) -> Self {
         self.inner
             .get_mut()
@@ -61,17 +65,17 @@ impl Ledger {
         Self { image, ..self }
     }
 
-    /// That image.
+    /// Returns the versions in the running image, if they are known.
     pub const fn image(&self) -> Option<&Image> {
         self.image.as_ref()
     }
 
-    /// The minors that the machine keeps to.
+    /// Returns the Kubernetes and etcd minor versions to which the machine is pinned.
     pub fn pins(&self) -> Pins {
         self.lock().pins.clone()
     }
 
-    /// A config as it would be run here.
+    /// Returns `config` with the Kubernetes and etcd versions that this machine would actually run.
     pub fn as_run(&self, config: MachineConfig) -> MachineConfig {
         match &self.image {
             Some(image) => self.pins().run(config, image),
@@ -79,12 +83,14 @@ impl Ledger {
         }
     }
 
-    /// Why the Kubernetes that a config names is not what would be run here.
+    /// Returns the reason if the config's Kubernetes version is not the one that this machine would
+    /// run.
     pub fn misfit(&self, config: &MachineConfig) -> Option<Misfit> {
         self.pins().misfit(config, self.image.as_ref()?)
     }
 
-    /// Changes them: durable and in force when it returns. Whether anything has changed.
+    /// Updates the pinned minor versions and returns whether they changed. The change is durable
+    /// and active when this returns.
     pub fn change_pins(&self, change: impl FnOnce(Pins) -> Pins) -> Result<bool, LedgerError> {
         let mut inner = self.lock();
         let stored = Stored {

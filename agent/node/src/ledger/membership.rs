@@ -1,6 +1,5 @@
-//! What this machine remembers of having joined etcd's cluster, durable before
-//! its etcd is told to begin: a second start with another story could make a
-//! second cluster of a half-made one.
+//! Stores this machine's etcd membership. It is durable before etcd first starts, because
+//! restarting a half-joined member with different settings could create a second cluster.
 
 use std::path::Path;
 
@@ -19,7 +18,7 @@ pub(super) fn keep(directory: &Path, membership: &Membership) -> Result<(), Ledg
     super::write(directory, FILE, membership)
 }
 
-/// Forgets it; what is not there is forgotten.
+/// Removes the stored membership. Succeeds if there is none.
 pub(super) fn forget(directory: &Path) -> Result<(), LedgerError> {
     let path = directory.join(FILE);
     match durable::remove(&path) {

@@ -1,7 +1,7 @@
-//! One-shot orders from a person, durable before they are acted on.
+//! Stores the bootstrap operation, which is durable before the agent acts on it.
 //!
-//! `bootstrap` is an order and never a config field: otherwise a first node
-//! that was wiped and cut off would start a second cluster from its config.
+//! Bootstrapping is a one-time operation and never a config field. Otherwise a first node that was
+//! wiped and cut off from the others would start a second cluster from its config.
 
 use std::path::Path;
 
@@ -12,30 +12,31 @@ use crate::durable;
 
 const FILE: &str = "bootstrap.order";
 
-/// How far an order has come.
+/// The progress of the bootstrap operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OrderState {
-    /// To be acted on until the cluster is there.
+    /// The bootstrap was requested, and the agent works on it until the cluster exists.
     Ordered,
-    /// The cluster was there. Never acted on again, whatever is lost.
+    /// The cluster was created. The bootstrap never runs again, even if data is lost.
     Done,
 }
 
-/// The order to make a new cluster on this machine.
+/// The stored request to create a new cluster on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapOrder {
-    /// Format of this file: 1.
+    /// The format version of this file, currently 1.
     pub version: u32,
-    /// Identifies it in events and the audit log.
+    /// The ID of the operation in events and the audit log.
     pub id: String,
-    /// Who gave it.
+    /// The identity of the client that requested the bootstrap.
     pub by: String,
-    /// Wall clock, milliseconds since the epoch.
+    /// When the bootstrap was requested, in milliseconds since the Unix epoch.
     pub ordered_ms: i64,
-    /// How far it is.
+    /// Whether the bootstrap is still open or done.
     pub state: OrderState,
-    /// In which boot it was given; empty in those of earlier releases.
+    /// The ID of the boot in which the bootstrap was requested. Empty in records from earlier
+    /// releases.
     #[serde(default)]
     pub boot: String,
 }
@@ -80,17 +81,17 @@ pub(super) fn finish(directory: &Path) -> Result<(), LedgerError> {
     }
 }
 
-/// Calls off one that is not carried out yet: as if it had not been given.
+/// Cancels an unfinished bootstrap by removing its record.
 pub(super) fn forget(directory: &Path) -> Result<(), LedgerError> {
     if bootstrapping(directory) {
         let path = directory.join(FILE);
         durable::remove(&path).map_err(io("remove", &path))?;
     }
-    // Also where it is gone already: who removed it may have been cut short.
+    // Sync even if the file is already gone, because an earlier removal may have been interrupted.
     durable::sync(directory).map_err(io("write", directory))
 }
 
-/// Whether a cluster is being made here. What cannot be read may be an order.
+/// Whether a bootstrap is open. An unreadable record counts as open.
 pub(super) fn bootstrapping(directory: &Path) -> bool {
     let order = read(directory);
     !matches!(order, Ok(order) if order.as_ref().is_none_or(|o| o.state == OrderState::Done))

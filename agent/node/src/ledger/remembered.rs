@@ -1,4 +1,5 @@
-//! What is remembered beside documents and the order to bootstrap.
+//! The [`Ledger`] methods for control plane addresses, etcd membership, etcd operations and extra
+//! settings.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,35 +10,36 @@ use machine_plan::order::{EtcdOrder, EtcdVerb};
 use super::{Extras, Ledger, LedgerError, control_planes, etcd, extras, membership};
 
 impl Ledger {
-    /// Where control planes are, as last kept. What cannot be read is asked of the cluster again.
+    /// Returns the stored control plane addresses. If the file is unreadable, the list is empty
+    /// until the cluster is queried again.
     pub fn control_planes(&self) -> Vec<IpAddr> {
         control_planes::read(&self.directory)
     }
 
-    /// Keeps where control planes are, durably.
+    /// Stores the control plane addresses durably.
     pub fn keep_control_planes(&self, addresses: &[IpAddr]) -> Result<(), LedgerError> {
         self.watched(control_planes::keep(&self.directory, addresses))
     }
 
-    /// What is remembered of this machine's member of etcd.
+    /// Returns this machine's stored etcd membership, if any.
     pub fn membership(&self) -> Result<Option<Membership>, LedgerError> {
         membership::read(&self.directory)
     }
 
-    /// Keeps it. Durable when it returns.
+    /// Stores this machine's etcd membership durably.
     pub fn keep_membership(&self, membership: &Membership) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.watched(membership::keep(&self.directory, membership))
     }
 
-    /// Forgets it.
+    /// Removes this machine's stored etcd membership.
     pub fn forget_membership(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.watched(membership::forget(&self.directory))
     }
 
-    /// Records an order about etcd, and whether it is forced; the same order again, while it is open, is the
-    /// same id.
+    /// Records an etcd operation, given as its verb and whether it is forced. Repeating an open
+    /// operation returns the same ID.
     pub fn order_etcd(&self, order: (EtcdVerb, bool), by: &str) -> Result<String, LedgerError> {
         let _one_writer = self.lock();
         self.watched(etcd::order(
@@ -49,34 +51,36 @@ impl Ledger {
         ))
     }
 
-    /// The last order about etcd, carried out or not.
+    /// Returns the most recent etcd operation, whether it is open or finished.
     pub fn etcd_order(&self) -> Result<Option<EtcdOrder>, LedgerError> {
         etcd::read(&self.directory)
     }
 
-    /// Records that it was carried out; it is never acted on again.
+    /// Marks the etcd operation with this ID as finished, so that it never runs again.
     pub fn finish_etcd_order(&self, id: &str) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.watched(etcd::finish(&self.directory, id))
     }
 
-    /// Takes the last order about etcd back: this machine joins again.
+    /// Cancels the most recent etcd operation, so that this machine joins etcd again.
     pub fn forget_etcd_order(&self) -> Result<(), LedgerError> {
         let _one_writer = self.lock();
         self.watched(etcd::forget(&self.directory))
     }
 
-    /// Where a snapshot with this hexadecimal digest is kept until its order is carried out.
+    /// Returns the path at which the snapshot with this hexadecimal digest is kept until its
+    /// recovery has finished.
     pub fn etcd_snapshot(&self, sha256: &str) -> PathBuf {
         etcd::snapshot(&self.directory, sha256)
     }
 
-    /// Which extra settings programs have run with, and which they have refused; none where it was never kept.
+    /// Returns which extra settings have worked for each component and which have not, or `None` if
+    /// this was never stored.
     pub fn extras(&self) -> Option<Extras> {
         extras::read(&self.directory)
     }
 
-    /// Keeps it. Durable when it returns.
+    /// Stores the history of extra settings durably.
     pub fn keep_extras(&self, extras: &Extras) -> Result<(), LedgerError> {
         self.watched(extras::keep(&self.directory, extras))
     }

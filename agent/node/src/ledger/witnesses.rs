@@ -1,5 +1,5 @@
-//! Who answered before a machine's network was changed. Until they answer again the change has to prove itself: without them
-//! nobody could take it back.
+//! Stores which peers responded before a network change. The change is on trial until they respond
+//! again, because nobody could revert it on an unreachable machine.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::durable;
 
 const VERSION: u32 = 1;
 
-/// Neighbours that a machine with a network hears from.
+/// Which peers respond to this machine: an IPv4 gateway, an IPv6 gateway and a control plane.
 pub type Witnesses = machine_plan::starts::Heard;
 
 #[derive(Serialize, Deserialize)]
@@ -22,7 +22,7 @@ struct Kept {
     control_plane: bool,
 }
 
-/// Beside the generation's own file. What is damaged asks for nothing.
+/// Reads the trial file that accompanies a generation. A damaged file means that there is no trial.
 pub(super) fn read(path: &Path) -> Option<Witnesses> {
     let bytes = std::fs::read(path).ok()?;
     let kept: Kept = serde_json::from_slice(&bytes).ok()?;

@@ -13,7 +13,8 @@ pub(crate) fn mtu(interface: &str) -> Option<u32> {
     text.ok()?.trim().parse().ok()
 }
 
-/// The DNS servers that systemd-resolved asks, those of a link alone left out: a pod is on none.
+/// Returns the DNS servers that systemd-resolved uses. Servers with an interface-scoped address are
+/// omitted, because pods cannot reach them.
 pub fn nameservers() -> Vec<IpAddr> {
     let text = std::fs::read_to_string("/run/systemd/resolve/resolv.conf");
     nameservers_of(&text.unwrap_or_default())
@@ -28,7 +29,7 @@ fn nameservers_of(resolv_conf: &str) -> Vec<IpAddr> {
     resolv_conf.lines().filter_map(named).collect()
 }
 
-/// The interfaces that default routes lead through, with the best metric, and whether for IPv4.
+/// Returns the interface of the best default route of each address family, with `true` for IPv4.
 pub(crate) fn outward() -> Vec<(String, bool)> {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let v4 = outward_v4(&read("/proc/net/route")).map(|name| (name, true));
@@ -36,7 +37,7 @@ pub(crate) fn outward() -> Vec<(String, bool)> {
     v4.into_iter().chain(v6).collect()
 }
 
-// Interface, destination, gateway, flags, two counters, metric, mask.
+// The columns are: interface, destination, gateway, flags, two counters, metric, mask.
 fn outward_v4(table: &str) -> Option<String> {
     let routes = table
         .lines()
@@ -47,8 +48,8 @@ fn outward_v4(table: &str) -> Option<String> {
     best.map(|words| words[0].to_owned())
 }
 
-// Destination, its length, source, its length, next hop, metric, two counters, flags, interface; the last route of
-// the table is the kernel's refusal, on loopback.
+// The columns are: destination, its prefix length, source, its prefix length, next hop, metric, two
+// counters, flags, interface. The last route is the kernel's reject route on loopback.
 fn outward_v6(table: &str) -> Option<String> {
     let routes = table
         .lines()
@@ -63,13 +64,14 @@ fn outward_v6(table: &str) -> Option<String> {
     best.map(|words| words[9].to_owned())
 }
 
-/// Whether the address that control planes hold by turns is here now.
+/// Whether the control planes' virtual IP is currently assigned to this machine.
 pub fn holds_virtual_ip(config: &MachineConfig) -> bool {
     let wish = config.virtual_ip();
     wish.is_some_and(|wish| addresses().contains(&wish.address))
 }
 
-/// How interfaces begin that are a pod network's, the built-in one's and others': their addresses are no machine's.
+/// The name prefixes of pod network interfaces, of both the built-in and other CNIs. Their
+/// addresses do not count as the machine's.
 const OF_PODS: [&str; 11] = [
     "cali",
     "cilium",
@@ -84,7 +86,8 @@ const OF_PODS: [&str; 11] = [
     "wireguard.cali",
 ];
 
-/// The addresses of the interfaces that are up, in the kernel's order. Loopback, link-local and pod network addresses are left out.
+/// Returns the addresses of the interfaces that are up, in the kernel's order. Loopback, link-local
+/// and pod network addresses are omitted.
 pub fn addresses() -> Vec<IpAddr> {
     interfaces().map(|(_, net)| net.addr()).collect()
 }
@@ -106,7 +109,7 @@ pub(crate) fn interfaces() -> impl Iterator<Item = (String, IpNet)> {
         };
         let address = ip(a.address?)?;
         let mask = a.netmask.and_then(ip);
-        // One without a mask is alone.
+        // An address without a netmask is treated as a single host.
         let net = mask.and_then(|mask| IpNet::with_netmask(address, mask).ok());
         Some((a.interface_name, net.unwrap_or_else(|| address.into())))
     })

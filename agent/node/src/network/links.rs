@@ -1,4 +1,5 @@
-//! Interfaces that systemd-networkd has made, and leaves when their file goes.
+//! Deletes virtual interfaces that systemd-networkd created. networkd leaves them in place when
+//! their config file is removed.
 
 use std::time::Duration;
 
@@ -9,16 +10,17 @@ use crate::NodeError;
 use crate::host::systemd::Systemd;
 use crate::network::routes::{connect, why};
 
-/// ENODEV, which is what the kernel says of an interface that is not there.
+/// `ENODEV`, which the kernel returns for an interface that does not exist.
 const NO_SUCH_DEVICE: i32 = 19;
 
-/// How long networkd has to hear of it.
+/// How long to wait for networkd to notice that an interface was deleted.
 const HEARD: Duration = Duration::from_secs(10);
 
 const ASKED_EVERY: Duration = Duration::from_millis(50);
 
-/// Takes one away, and waits until networkd has heard of it: what is to have the same name would be a change of the
-/// old one to it, and fail. "Already so" is success; a card is refused by the kernel.
+/// Deletes an interface and waits until networkd has noticed. Otherwise networkd would treat a new
+/// interface of the same name as a change to the old one, and fail. Succeeds if the interface does
+/// not exist. The kernel refuses to delete a physical NIC.
 pub async fn remove(systemd: &Systemd, name: &str) -> Result<(), NodeError> {
     let fail = |why| NodeError::Link {
         name: name.to_owned(),
@@ -32,7 +34,7 @@ pub async fn remove(systemd: &Systemd, name: &str) -> Result<(), NodeError> {
     };
     let late = |_| {
         format!(
-            "systemd-networkd still knows it after {} s",
+            "systemd-networkd still lists the interface after {} s",
             HEARD.as_secs()
         )
     };
@@ -41,7 +43,8 @@ pub async fn remove(systemd: &Systemd, name: &str) -> Result<(), NodeError> {
         .map_err(|elapsed| fail(late(elapsed)))
 }
 
-/// Whether networkd knows it. One that cannot be asked knows nothing: it reads all anew when it starts.
+/// Whether networkd lists the interface. Returns `false` if networkd is unreachable, because it
+/// rereads all interfaces when it starts.
 async fn is_known(systemd: &Systemd, name: &str) -> bool {
     const NETWORKD: &str = "org.freedesktop.network1";
     let Ok(bus) = systemd.connection().await else {

@@ -1,5 +1,6 @@
-//! What is left of kube-proxy: whether it runs, and its rules, which the kernel lists over netlink. Its rules are in tables of
-//! nftables in each of its modes: iptables here is made of them.
+//! Detects what remains of kube-proxy: a running process, or its rules, which are listed over
+//! netlink. The rules are in nftables in every kube-proxy mode, because this system's iptables uses
+//! the nftables backend.
 
 use std::io;
 
@@ -10,10 +11,10 @@ use rustix::net::{
 };
 
 const NAME: &str = "kube-proxy";
-/// Where it begins in a table of iptables, and which table that is.
+/// The table and the chain at which kube-proxy's iptables rules start.
 const SERVICES: (&str, &str) = ("nat", "KUBE-SERVICES");
 
-// linux/netlink.h, linux/netfilter/nfnetlink.h and nf_tables.h.
+// These values are from linux/netlink.h, linux/netfilter/nfnetlink.h and nf_tables.h.
 const GET_CHAINS: u16 = (10 << 8) | 4;
 const REQUEST_DUMP: u16 = 0x301;
 const MESSAGE: usize = 16;
@@ -23,7 +24,8 @@ const DONE: u16 = 3;
 const CHAIN_TABLE: u16 = 1;
 const CHAIN_NAME: u16 = 3;
 
-/// What cannot be read is taken for nothing: it is asked again, and rules go with the boot.
+/// Checks whether kube-proxy is running or has left rules. A failed query counts as no rules: it is
+/// repeated later, and a reboot clears the rules anyway.
 pub fn look() -> ProxyLeft {
     if runs() {
         return ProxyLeft::Runs;
@@ -32,7 +34,7 @@ pub fn look() -> ProxyLeft {
         Ok(true) => ProxyLeft::Rules,
         Ok(false) => ProxyLeft::Nothing,
         Err(error) => {
-            tracing::debug!("cannot list chains: {error}");
+            tracing::debug!("cannot list nftables chains: {error}");
             ProxyLeft::Nothing
         }
     }
@@ -56,7 +58,7 @@ fn has_rules() -> io::Result<bool> {
     request.extend(20_u32.to_ne_bytes());
     request.extend(GET_CHAINS.to_ne_bytes());
     request.extend(REQUEST_DUMP.to_ne_bytes());
-    // Its number, the sender and the family: none of them matters.
+    // The sequence number, the sender and the address family can all be zero.
     request.extend([0; 12]);
     sendto(
         &socket,
@@ -87,7 +89,7 @@ fn error(body: &[u8]) -> io::Error {
     io::Error::from_raw_os_error(-code)
 }
 
-/// The first message's kind and body, and what follows it.
+/// Splits off the first netlink message, and returns its type, its body and the remaining bytes.
 fn message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     let length = u32::from_ne_bytes(*bytes.first_chunk()?);
     let length = usize::try_from(length).ok()?;

@@ -1,4 +1,4 @@
-//! Whom this machine hears: its gateways, and other control planes.
+//! Checks whether this machine can reach its default gateways and other control planes.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::time::{Duration, Instant};
@@ -14,19 +14,20 @@ use crate::ledger::{Ledger, Witnesses};
 use crate::network::interfaces;
 use crate::network::routes::{connect, why};
 
-/// A neighbour on the link answers within milliseconds. The kernel asks one that it knows only 5 s after it was to be sent
-/// something.
+/// How long to wait for a gateway. It responds within milliseconds, but the kernel probes a known
+/// neighbor only 5 s after a packet is sent to it.
 const ANSWERS: Duration = Duration::from_secs(8);
 
-/// How long a control plane may take to accept a connection.
+/// The timeout for connecting to a control plane's machine API.
 const CONNECTS: Duration = Duration::from_secs(4);
 
 const ASKED_EVERY: Duration = Duration::from_millis(250);
 
-/// Nobody listens there, nor has to: who sends has to find out who has the address.
+/// The UDP discard port. Nothing needs to listen on it: sending a packet only makes the kernel
+/// resolve the gateway's hardware address.
 const DISCARD: u16 = 9;
 
-/// Who of them answers now.
+/// Probes the default gateways and the other control planes, and returns which of them respond.
 pub async fn witnesses(ledger: &Ledger) -> Witnesses {
     let (gateways, control_plane) = tokio::join!(gateways(), control_plane_answers(ledger));
     Witnesses {
@@ -51,7 +52,7 @@ async fn control_plane_answers(ledger: &Ledger) -> bool {
     join_all(asked).await.contains(&true)
 }
 
-/// Of which families a gateway of a default route has told its hardware address.
+/// Returns the address families in which a default gateway responds to ARP or neighbor discovery.
 pub async fn gateways() -> Witnesses {
     match ask_gateways().await {
         Ok((ipv4, ipv6)) => Witnesses {
@@ -60,7 +61,7 @@ pub async fn gateways() -> Witnesses {
             control_plane: false,
         },
         Err(error) => {
-            tracing::warn!("cannot ask for gateways: {error}");
+            tracing::warn!("cannot check whether the default gateways respond: {error}");
             Witnesses::default()
         }
     }
@@ -80,7 +81,7 @@ async fn ask_gateways() -> Result<(bool, bool), String> {
     }
     let began = Instant::now();
     let mut answers = (false, false);
-    // Until each family that has gateways has heard of one.
+    // Repeat until one gateway of each address family has responded.
     while !gateways.is_empty() && began.elapsed() < ANSWERS {
         for gateway in &gateways {
             ask(*gateway).await;
@@ -115,7 +116,7 @@ async fn ask_gateways() -> Result<(bool, bool), String> {
     Ok(answers)
 }
 
-/// Of a default route.
+/// Returns the route's gateway if the route is a default route.
 fn gateway(route: &RouteMessage) -> Option<SocketAddr> {
     let (mut via, mut link) = (None, 0);
     for attribute in &route.attributes {
@@ -128,7 +129,7 @@ fn gateway(route: &RouteMessage) -> Option<SocketAddr> {
     }
     let via = via.filter(|_| route.header.destination_prefix_length == 0)?;
     Some(match via {
-        // One that is only known on its link.
+        // The scope ID is needed for a link-local gateway.
         IpAddr::V6(ip) => SocketAddr::V6(SocketAddrV6::new(ip, DISCARD, 0, link)),
         IpAddr::V4(_) => SocketAddr::new(via, DISCARD),
     })
@@ -140,7 +141,7 @@ async fn ask(gateway: SocketAddr) {
         SocketAddr::V6(_) => "[::]:0",
     };
     if let Ok(socket) = UdpSocket::bind(any).await {
-        // What is refused will show in who does not answer.
+        // A failed send shows up as a gateway that does not respond.
         let _ = socket.send_to(&[], gateway).await;
     }
 }

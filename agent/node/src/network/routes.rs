@@ -1,4 +1,4 @@
-//! The kernel's routes to other nodes' pods, over netlink.
+//! Reads and sets the kernel's routes to the pod subnets of other nodes, over netlink.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,11 +12,11 @@ use rtnetlink::{Error, Handle, RouteMessageBuilder, new_connection};
 
 use crate::NodeError;
 
-/// Tells our routes from everybody else's. Free for use: not in the kernel's list
-/// of routing daemons (rtnetlink.h) nor in iproute2's.
+/// The route protocol number that marks the agent's routes. Neither the kernel (rtnetlink.h) nor
+/// iproute2 assigns it to a routing daemon.
 const OURS: RouteProtocol = RouteProtocol::Other(77);
 
-/// Our routes of both families in the main table.
+/// Returns the agent's IPv4 and IPv6 routes in the main table.
 pub async fn look() -> Probe<Vec<Route>> {
     match all().await {
         Ok(routes) => Probe::Seen(routes),
@@ -39,8 +39,8 @@ async fn all() -> Result<Vec<Route>, String> {
     Ok(found)
 }
 
-/// Adds, or points elsewhere, and removes. One that the kernel refuses does not
-/// keep the others from being set; "already so" is success.
+/// Adds or replaces the routes in `add`, and deletes those in `remove`. A rejected route does not
+/// stop the others, and a route that is already in the desired state is not an error.
 pub async fn set(add: &[Route], remove: &[Route]) -> Result<(), NodeError> {
     let fail = |object: String, why: String| NodeError::Route { object, why };
     let handle = connect().map_err(|why| fail("to other nodes' pods".to_owned(), why))?;
@@ -52,7 +52,7 @@ pub async fn set(add: &[Route], remove: &[Route]) -> Result<(), NodeError> {
             request.execute().await.map_err(|e| why(&e))
         };
         if let Err(why) = done.await {
-            refused = Err(fail(format!("to {} through {}", route.to, route.via), why));
+            refused = Err(fail(format!("to {} via {}", route.to, route.via), why));
         }
     }
     for route in remove {
@@ -64,18 +64,18 @@ pub async fn set(add: &[Route], remove: &[Route]) -> Result<(), NodeError> {
             }
         };
         if let Err(why) = done.await {
-            refused = Err(fail(format!("to {}, to remove it", route.to), why));
+            refused = Err(fail(format!("to {} (deleting it)", route.to), why));
         }
     }
     refused
 }
 
-/// ESRCH, which is what the kernel says of a route that is not there.
+/// `ESRCH`, which the kernel returns for a route that does not exist.
 const NO_SUCH_ROUTE: i32 = 3;
 
 // The connection's task ends when the handle is dropped.
 pub(crate) fn connect() -> Result<Handle, String> {
-    let (connection, handle, _) = new_connection().map_err(|e| format!("open netlink: {e}"))?;
+    let (connection, handle, _) = new_connection().map_err(|e| format!("cannot open a netlink socket: {e}"))?;
     tokio::spawn(connection);
     Ok(handle)
 }

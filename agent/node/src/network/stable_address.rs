@@ -1,19 +1,19 @@
-//! Which of several addresses of one card stays: a card may have one that it made of a router's prefix, one of DHCPv6, and
-//! others that change by themselves, and the kernel names the newest first.
+//! Ranks an interface's addresses so that the node IP stays stable. An interface can have a SLAAC
+//! address, a DHCPv6 address and temporary addresses, and the kernel lists the newest first.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// The kernel's flags of what passes: temporary, detected as somebody else's, deprecated, not yet usable.
+/// The kernel's flags for an unstable IPv6 address: temporary, duplicate, deprecated or tentative.
 const PASSES: u8 = 0x01 | 0x08 | 0x20 | 0x40;
-/// Its flag of what has no end: set by hand.
+/// The kernel's flag for a statically configured address, which never expires.
 const PERMANENT: u8 = 0x80;
 
-/// Flags by address, as the kernel lists them.
+/// Parses `/proc/net/if_inet6` into the flags of each address.
 pub(crate) fn flags(table: &str) -> BTreeMap<Ipv6Addr, u8> {
-    // Address, interface's number, length of the prefix, scope, flags, interface.
+    // The columns are: address, interface index, prefix length, scope, flags, interface name.
     let line = |line: &str| {
         let mut words = line.split_whitespace();
         let address = u128::from_str_radix(words.next()?, 16).ok()?;
@@ -23,8 +23,9 @@ pub(crate) fn flags(table: &str) -> BTreeMap<Ipv6Addr, u8> {
     table.lines().filter_map(line).collect()
 }
 
-/// The least is the node's. `named`: the config knows the machine by them. A router's prefix is there before DHCPv6 answers, so
-/// that an address made of it does not give way to another in each boot. Those of IPv4 stay in the kernel's order.
+/// Returns a sort key; the address with the smallest key becomes the node IP. Addresses that the
+/// config lists (`configured`) come first. SLAAC ranks before DHCPv6, because it is available
+/// earlier and would otherwise be replaced in every boot. IPv4 addresses keep the kernel's order.
 pub(crate) fn rank(
     net: &IpNet,
     flags: &BTreeMap<Ipv6Addr, u8>,

@@ -1,4 +1,5 @@
-//! The effects: each does what one action says, and nothing is decided here.
+//! Executes planned actions. Each does exactly what the action specifies; the decisions are made by
+//! the planner.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -23,11 +24,12 @@ impl Node {
         self.renewed.store(now_ms() / 1000, Ordering::Relaxed);
     }
 
-    /// Carries out one action. "Already so" is success.
+    /// Executes one action. Succeeds if the machine is already in the state that the action
+    /// produces.
     pub async fn execute(&self, entry: &Entry, action: &Action) -> Result<(), NodeError> {
         match action {
             Action::WriteFile { file } => {
-                // etcd's has a turn for that.
+                // etcd's manifest is excluded, because the maintenance lock covers its restart.
                 let pod = file.path.starts_with(MANIFESTS) && !file.path.ends_with("/etcd.yaml");
                 if pod && files::look(&file.path).seen().is_some() {
                     self.renews();
@@ -40,7 +42,7 @@ impl Node {
             Action::IssueLeaf { leaf, .. } => {
                 let now = SystemTime::now();
                 certs::issue(leaf, &entry.bundle, now)?;
-                // It copied the one before, and would keep to that copy.
+                // kubelet has copied the previous certificate and would keep using that copy.
                 let misled = || kubelet::is_misled(Path::new(kubelet::PKI), node(entry), now);
                 if leaf.name == "kubelet.conf" && misled() {
                     kubelet::starts_again()
@@ -49,8 +51,9 @@ impl Node {
                 }
             }
             Action::ReloadManager => self.systemd.reload_manager().await,
-            // A note of before holds no more, here and below, before anything is done: by its words it could
-            // be right again when what it says is not.
+            // Invalidate the unit's note before acting, here and below. Otherwise, after an
+            // interruption, the old note could match the inputs again although the unit runs with
+            // others.
             Action::RestartUnit { unit, inputs } => {
                 if unit == kubelet::UNIT && files::note(&unit_note(unit)).is_some() {
                     self.renews();
@@ -58,8 +61,8 @@ impl Node {
                 files::doubt_note(&unit_note(unit))?;
                 prepare(unit, entry)?;
                 let restarted = self.systemd.restart(unit).await;
-                // One that systemd starts again by itself has been told: another restart of ours would begin the count of its ends
-                // anew, and nobody would hear that it refuses what it was given.
+                // If systemd is about to restart the unit, it has the new inputs. Restarting it
+                // again would reset its restart count and hide that it crashes with them.
                 if restarted.is_err() && !self.systemd.starts_again(unit).await {
                     return restarted;
                 }
@@ -92,7 +95,8 @@ impl Node {
             } => {
                 files::doubt_note(&note("applied"))?;
                 let access = self.access(entry);
-                // What a release brings that may go again would stay in the cluster.
+                // Record no release during a trial boot: its objects would stay in the cluster
+                // after a rollback.
                 let release = (!trial::goes_on()).then(image::os_version);
                 self.kube.apply(&access, objects, kept, release).await?;
                 self.kube.take_away(&access, unwanted).await?;
@@ -121,7 +125,7 @@ impl Node {
             Action::DrainNode { name } => {
                 let (kube, at) = self.api_access(entry);
                 let tell = |message: String| tracing::info!("drain of {name}: {message}");
-                // Nobody asked for it: it never holds anything up.
+                // No user requested this drain, so it must never block the restart.
                 drain::drain(
                     kube.client(&at),
                     name,
@@ -131,7 +135,7 @@ impl Node {
                 .await;
                 Ok(())
             }
-            // Decided before it was told to go down.
+            // This action was planned before a shutdown was requested.
             Action::UncordonNode { .. } if self.orders.in_progress() => Ok(()),
             Action::UncordonNode { name } => {
                 let (kube, at) = self.api_access(entry);
@@ -169,7 +173,7 @@ impl Node {
     }
 }
 
-/// What must not be there when a unit starts.
+/// Removes files that would prevent the unit from starting.
 fn prepare(unit: &str, entry: &Entry) -> Result<(), NodeError> {
     match unit {
         kubelet::UNIT => {

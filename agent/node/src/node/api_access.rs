@@ -13,7 +13,7 @@ use crate::ledger::Entry;
 use crate::probe::{PendingProbe, limited};
 use crate::{Node, facts};
 
-/// What is asked of API servers that may be only starting, or not there yet.
+/// Background requests to API servers that may still be starting, or may not exist yet.
 #[derive(Default)]
 pub struct Elsewhere {
     served: AtomicBool,
@@ -28,7 +28,7 @@ impl Node {
         access(entry)
     }
 
-    /// Where this machine's node is asked about.
+    /// Returns the client and the API server with which to read and update this machine's Node.
     pub(super) fn api_access(&self, entry: &Entry) -> (&Kube, ClusterAccess) {
         if self.asks_elsewhere(entry) {
             (
@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// Whether this machine's API server is ready.
+    /// Checks whether this machine's API server is ready.
     pub(super) async fn own_api(&self, entry: &Entry) -> Probe<()> {
         let at = self.access(entry);
         if self.elsewhere.served.load(Ordering::Relaxed) {
@@ -48,7 +48,7 @@ impl Node {
         }
         let kube = Arc::clone(&self.kube);
         let asked = async move { kube.ready(&at).await };
-        // What had stopped may have begun since: that it has stopped is only believed at once.
+        // Do not reuse an earlier `Absent` result, because the API server may have started since.
         let stands = |last: &Probe<()>| *last != Probe::Absent;
         let ready = self.elsewhere.ready.ask(asked, stands).await;
         let ready = ready.unwrap_or_else(unanswered);
@@ -57,7 +57,7 @@ impl Node {
         ready
     }
 
-    /// This machine's node.
+    /// Fetches this machine's Node.
     pub(super) async fn own_node(&self, entry: &Entry, name: &str) -> Probe<NodeSeen> {
         if !self.asks_elsewhere(entry) {
             return limited(self.kube.node(&self.access(entry), name)).await;
@@ -69,7 +69,7 @@ impl Node {
         seen.unwrap_or_else(unanswered)
     }
 
-    /// All nodes but this machine's.
+    /// Returns all Nodes except this machine's.
     pub(super) async fn other_nodes(&self, entry: &Entry, name: &str) -> Probe<Arc<[PeerSeen]>> {
         if !self.asks_elsewhere(entry) {
             return limited(self.kube.peers(&self.access(entry), name)).await;
@@ -81,8 +81,9 @@ impl Node {
         seen.unwrap_or_else(unanswered)
     }
 
-    /// Addresses of the other control planes, by the API where the endpoint leads; none where it has not said
-    /// yet. A virtual IP that nobody holds is silent for seconds.
+    /// Returns the other control planes' addresses from the API at the cluster's endpoint, or
+    /// `None` while that request is pending. A request to an unassigned virtual IP takes seconds to
+    /// fail.
     pub(super) async fn control_planes_known(&self, config: &MachineConfig) -> Option<Vec<IpAddr>> {
         let at = ClusterAccess::elsewhere(config);
         let (kube, name) = (Arc::clone(&self.endpoint), config.hostname().to_string());
@@ -91,14 +92,16 @@ impl Node {
         Some(known.seen().cloned().unwrap_or_default())
     }
 
-    /// A control plane whose member of etcd only joins has no API server of its own yet. And one that has
-    /// joined others asks them until its own was ready once: it takes connections seconds before it answers.
+    /// Whether to use the cluster's endpoint instead of the local API server. A control plane that
+    /// is still joining etcd has no API server yet. After joining, it uses the endpoint until its
+    /// own server has been ready once, because that server accepts connections seconds before it
+    /// responds.
     fn asks_elsewhere(&self, entry: &Entry) -> bool {
         let config = &entry.bundle.config;
         let stacked = config.role().is_control_plane() && config.has_etcd_member();
         let joins = stacked && self.joins();
         if joins {
-            // It has left: what was ready is not its API server any more.
+            // The machine has left etcd, so its API server's earlier readiness no longer counts.
             self.elsewhere.served.store(false, Ordering::Relaxed);
         }
         joins || stacked && self.starts_beside(facts::look(config).node_ip)
@@ -111,7 +114,7 @@ impl Node {
 }
 
 fn unanswered<T>() -> Probe<T> {
-    Probe::Unreadable("no answer yet".to_owned())
+    Probe::Unreadable("the API server has not responded yet".to_owned())
 }
 
 #[cfg(test)]

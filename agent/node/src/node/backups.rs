@@ -1,4 +1,5 @@
-//! Copies of etcd's data, as the reconciler sees them: begun here, taken and sent by units.
+//! The reconciler's side of etcd backups: starts the systemd units that take and upload them, and
+//! observes their results.
 
 use std::time::Duration;
 
@@ -14,12 +15,12 @@ use crate::ledger::Entry;
 use crate::time::now_ms;
 use crate::{Node, NodeError, facts, files};
 
-/// For so long after its start a unit may not have begun.
+/// How long a unit may take to start before it is checked for an early exit.
 const BEGINS: Duration = Duration::from_secs(10);
 
 impl Node {
-    /// What there is to see. `sends`: whether the config has storage for them. What was wrong with that of another config is
-    /// over.
+    /// Observes the backup and upload runs. Upload results are ignored unless the config has S3
+    /// storage (`uploads`), so that failures under an earlier config clear.
     pub(crate) async fn backups(&self, record: Probe<RecordSeen>, sends: bool) -> BackupsSeen {
         BackupsSeen {
             record,
@@ -32,7 +33,8 @@ impl Node {
         }
     }
 
-    /// systemd is asked only while one runs.
+    /// Reads a helper's runs, and detects a process that exited without a result. systemd is
+    /// queried only while a run is open.
     async fn runs(&self, work: &Work) -> Runs {
         let runs = work.runs();
         let running = runs.last.as_ref().filter(|run| run.ended.is_none());
@@ -41,7 +43,7 @@ impl Node {
             return runs;
         }
         let ended = self.systemd.has_ended(work.unit).await;
-        // It may have ended while systemd was asked.
+        // Read again, because the run may have finished during the systemd query.
         let mut runs = work.runs();
         if let Some(run) = runs.last.as_mut().filter(|run| run.ended.is_none())
             && ended
@@ -53,7 +55,8 @@ impl Node {
         runs
     }
 
-    /// Whether there is a proven copy here that was taken just now; if not, one is on its way. The error is why the last one failed.
+    /// Whether this machine has a verified backup that was just taken. If not, starts one unless
+    /// one is running. The error is the reason why the last backup failed.
     pub async fn has_fresh_copy(&self, entry: &Entry, member: MemberId) -> Result<bool, String> {
         let last = self.runs(&TAKES).await.last;
         let copies = Folder::default().list().unwrap_or_default();
@@ -70,7 +73,8 @@ impl Node {
         }
     }
 
-    /// Has one taken, or sent. Nobody waits for it: its end wakes the loop.
+    /// Starts the unit that takes a backup (`take`) or uploads backups, without waiting. The unit's
+    /// exit wakes the reconciler.
     pub(crate) async fn begin_backup(
         &self,
         entry: &Entry,
@@ -92,7 +96,7 @@ impl Node {
         );
         let text = job.written().map_err(|error| NodeError::Etcd {
             operation: "begin",
-            object: "a copy of its data".to_owned(),
+            object: "an etcd backup".to_owned(),
             why: format!("{error:#}"),
         })?;
         let folder = Folder::default();
@@ -107,11 +111,11 @@ impl Node {
     }
 }
 
-/// Of one whose program has said nothing.
+/// Returns the result for a run whose process exited without writing one.
 fn broken_off(work: &Work) -> RunEnd {
     let unit = work.unit.trim_end_matches(".service");
     let failure = |what: &str| Failure {
-        why: format!("{what} was broken off: its program ended without a word"),
+        why: format!("{what} was interrupted: its process exited without reporting a result"),
         next: format!("machinectl logs {unit}"),
     };
     let end = RunEnd {
@@ -125,7 +129,7 @@ fn broken_off(work: &Work) -> RunEnd {
         }
     } else {
         RunEnd {
-            failed: Some(failure("the copy")),
+            failed: Some(failure("the etcd backup")),
             ..end
         }
     }

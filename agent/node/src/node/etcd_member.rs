@@ -1,5 +1,5 @@
-//! This machine's member of etcd as the reconciler sees it: who is asked about the cluster, and what is
-//! done to it.
+//! The reconciler's side of this machine's etcd member: chooses which members to query, and
+//! executes the etcd actions.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,24 +19,25 @@ use crate::paths::note;
 use crate::time::now_ms;
 use crate::{Node, NodeError, facts, files};
 
-/// How long others are asked while this machine's own member does not answer.
+/// The timeout for querying loopback or the other members when the local member does not respond.
 const ELSEWHERE: Duration = Duration::from_secs(3);
 
-/// How long those are asked that the config names: what is there answers at once.
+/// The timeout for queries that a running member answers immediately, such as those to the control
+/// planes in the config.
 const TOLD: Duration = Duration::from_secs(2);
 
-/// For how many milliseconds an order to bootstrap holds without another question: a machine has made its
-/// first member by then, or lost its power.
+/// For how many milliseconds a bootstrap request is valid without checking again for an existing
+/// cluster. By then the first member exists, unless the machine lost power.
 const ORDERED_MS: i64 = 60_000;
 
-/// How long it is asked after that whether another has begun.
+/// The timeout for checking whether another machine has bootstrapped the cluster.
 const BEGUN: Duration = Duration::from_secs(6);
 
-/// What restores, and where it looks for what to do.
+/// The systemd unit that restores etcd's data, and the name of its environment file.
 const RESTORE: (&str, &str) = ("machined-etcd-restore.service", "etcd-restore");
 
 impl Node {
-    /// Who the members are, and whose turn it is.
+    /// Queries the etcd cluster for its members and the maintenance lock.
     pub(crate) async fn members(
         &self,
         entry: &Entry,
@@ -49,7 +50,7 @@ impl Node {
         }
         let own_url = &desired.etcd.peer_url;
         match self.whom() {
-            // It will be no member any more in the middle of it.
+            // Include the other members, because the local one is removed partway through leaving.
             EtcdPeers::Own if self.leaving() => {
                 let mut at = self.others(entry, own_url, own).await;
                 at.insert(own);
@@ -59,7 +60,7 @@ impl Node {
             EtcdPeers::Nobody => MembersReport::NOBODY,
             EtcdPeers::Others => match self.others_known(entry, own_url, own).await {
                 Some(others) => self.etcd.ask(&others).await,
-                None => MembersReport::silence("no API server has answered at the endpoint yet"),
+                None => MembersReport::silence("no API server has responded at the cluster's endpoint yet"),
             },
         }
     }
@@ -74,7 +75,8 @@ impl Node {
         let serves = match health {
             Probe::Seen(()) => true,
             Probe::Absent => false,
-            // One with an alarm knows everything all the same. It answers at once, or is only starting.
+            // A member with an alarm fails its health check but still serves reads. If it does not
+            // respond at once, it is still starting.
             Probe::Unreadable(_) => {
                 let alarmed = tokio::time::timeout(TOLD, self.etcd.is_alarmed(own));
                 alarmed.await == Ok(true)
@@ -83,8 +85,8 @@ impl Node {
         let asked = if serves {
             self.etcd.ask(&[own].into()).await
         } else {
-            // One that is only starting would cost every look its patience.
-            MembersReport::silence("this machine's etcd does not serve")
+            // Do not query a starting member: every reconcile pass would wait for the timeout.
+            MembersReport::silence("this machine's etcd member is not serving")
         };
         if let Probe::Seen(_) = asked.members {
             return asked;
@@ -102,7 +104,8 @@ impl Node {
         }
     }
 
-    // One whose address has just changed listens at the last one still, and here.
+    // Queries the local member on loopback. After an address change, it still listens only there
+    // and on its old address.
     async fn at_home(&self) -> Option<MembersReport> {
         let at = LOOPBACK.into();
         let asked = tokio::time::timeout(ELSEWHERE, self.etcd.ask(&at)).await;
@@ -111,8 +114,8 @@ impl Node {
         astray.then_some(MembersReport { astray, ..asked })
     }
 
-    // What others say by a quorum's word, where this machine's own member cannot: only news if it is not
-    // theirs any more, or not where they look for it.
+    // Queries the other members when the local one cannot answer. Returns their report only if it
+    // omits this member or lists it at another address.
     async fn elsewhere(&self, entry: &Entry, own_url: &str, own: IpAddr) -> Option<MembersReport> {
         let asked = async {
             let others = self.others(entry, own_url, own).await;
@@ -126,8 +129,9 @@ impl Node {
         (!known).then_some(asked)
     }
 
-    /// Who has begun this cluster since this machine was told to, where that is a while ago and nothing is
-    /// begun here: the order was refused while anybody had.
+    /// Returns a member that has bootstrapped this cluster since this machine was asked to. It
+    /// checks only if the request is old and etcd has no data here; the request itself would have
+    /// been rejected had a cluster existed.
     pub(crate) async fn begun_elsewhere(
         &self,
         entry: &Entry,
@@ -147,7 +151,7 @@ impl Node {
         };
         let named = tokio::time::timeout(BEGUN, self.etcd.begun(&named));
         let known = tokio::time::timeout(BEGUN, known);
-        // Who is not there keeps nobody from beginning.
+        // An unreachable machine does not block the bootstrap.
         let (named, known) = futures_util::join!(named, known);
         named.ok().flatten().or(known.ok().flatten())
     }
@@ -158,7 +162,8 @@ impl Node {
             || self.orders.open().is_some_and(|order| order.verb.leaves())
     }
 
-    /// Whether it is others that know the cluster, and this machine not yet.
+    /// Whether this machine is still joining etcd, and so must query other members about the
+    /// cluster.
     pub(crate) fn joins(&self) -> bool {
         self.whom() == EtcdPeers::Others
     }
@@ -174,9 +179,9 @@ impl Node {
         known.unwrap_or_default()
     }
 
-    /// Where other members may be asked: those that this machine remembers, and those that its config
-    /// names, or else that the cluster's API knows where its endpoint leads. None where nobody is known, and
-    /// the API has not said so yet.
+    /// Returns the addresses of the other members: the stored ones, and those from the config or
+    /// else from the Kubernetes API. Returns `None` if none is known and the API has not responded
+    /// yet.
     async fn others_known(
         &self,
         entry: &Entry,
@@ -186,7 +191,8 @@ impl Node {
         let joined = self.ledger.membership().ok().flatten();
         let mut at = joined.map_or_else(BTreeSet::new, |joined| remembered(&joined, own_url));
         let config = &entry.bundle.config;
-        // A founder remembers only itself as a member, and the API server that it would ask may be its own.
+        // The bootstrap node stores only itself as a member, and the API server at the endpoint may
+        // be its own.
         if self.leaving() && config.etcd_members().is_none() {
             at.extend(self.ledger.control_planes());
         }
@@ -202,9 +208,9 @@ impl Node {
         Some(at)
     }
 
-    /// Control planes where there may be members: some that the config names, if one of them answers, for
-    /// in a cluster that only begins the endpoint may lead nowhere for a while. Or else those of the
-    /// cluster's nodes, once the API has said which.
+    /// Returns the control planes that may run etcd members. Prefers those in the config if one of
+    /// them responds, because a new cluster's endpoint may not work yet. Otherwise uses the
+    /// Kubernetes API, and returns `None` until it responds.
     async fn control_planes(&self, config: &MachineConfig, own: IpAddr) -> Option<Vec<IpAddr>> {
         let told = config.control_planes().iter().copied();
         let told: BTreeSet<_> = told.filter(|ip| *ip != own).collect();
@@ -215,7 +221,8 @@ impl Node {
         self.control_planes_known(config).await
     }
 
-    // Whoever has the quorum's word: its own may be down, or at its last address.
+    // Includes every address that may reach a voter, because the local member may be down or at its
+    // old address.
     async fn anywhere(&self, entry: &Entry, own_url: &str, own: IpAddr) -> BTreeSet<IpAddr> {
         let mut at = self.others(entry, own_url, own).await;
         at.insert(own);
@@ -266,7 +273,7 @@ impl Node {
                 let disarmed = self.etcd.disarm(&at, *id, alarm).await;
                 disarmed.map_err(|why| NodeError::Etcd {
                     operation: "disarm",
-                    object: format!("alarm {alarm} of {id}"),
+                    object: format!("alarm {alarm} of etcd member {id}"),
                     why,
                 })
             }
@@ -280,19 +287,20 @@ impl Node {
                 })
             }
             Action::ForfeitLeadership { id, name, .. } => {
-                // Whatever comes of it, it is not tried again at every look.
+                // Back off whether or not the transfer succeeds, so that it is not retried in every
+                // pass.
                 self.etcd_memory.virtual_ip.note();
                 self.etcd_memory.slow_disk.note();
                 let forfeited = self.etcd.forfeit(own, &peer_url, false).await;
                 forfeited.map(drop).map_err(|why| NodeError::Etcd {
-                    operation: "move the leadership of",
+                    operation: "transfer leadership from",
                     object: format!("etcd member {name} ({id})"),
                     why,
                 })
             }
             Action::LeaveEtcd { .. } if !self.leaving() => Err(NodeError::CalledOff),
             Action::LeaveEtcd { id, name } => {
-                // Best effort: the others elect somebody anyway.
+                // Ignore a failure: the other members elect a new leader anyway.
                 let _ = self.etcd.forfeit(own, &peer_url, true).await;
                 self.etcd.remove(&at, *id, name).await
             }
@@ -300,7 +308,8 @@ impl Node {
         }
     }
 
-    /// The last order about etcd, how far its new data is, and whether an etcd still runs.
+    /// Returns the most recent etcd operation, the progress of its restore, and whether etcd is
+    /// still running.
     pub(crate) fn etcd_order(&self) -> (Probe<EtcdOrder>, Restored, Probe<()>) {
         match self.ledger.etcd_order() {
             Ok(None) => (Probe::Absent, Restored::Nothing, Probe::Absent),
@@ -325,7 +334,8 @@ impl Node {
             let own = facts::look(&entry.bundle.config).node_ip;
             let own_url = machine_plan::render::etcd_peer_url(own);
             let mut at = self.others(entry, &own_url, own).await;
-            // A founder remembers only itself as a member, and no API server may be there to ask.
+            // The bootstrap node stores only itself as a member, and there may be no API server to
+            // query.
             if entry.bundle.config.etcd_members().is_none() {
                 at.extend(self.ledger.control_planes());
                 at.remove(&own);
@@ -340,7 +350,8 @@ impl Node {
                 peer_url,
             } => {
                 let (unit, variables) = RESTORE;
-                // One that an earlier run of this agent has asked for must not lose what it makes.
+                // Stop a restore that an earlier run of the agent started, before its output
+                // directory is removed.
                 if let Probe::Seen(seen) = self.systemd.unit(unit).await
                     && seen.active_state == "activating"
                 {

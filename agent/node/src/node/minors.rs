@@ -1,4 +1,5 @@
-//! What the programs say of their own minors, and what the cluster has against a later one.
+//! Queries the minor versions that components are running, and runs the preflight checks for a
+//! Kubernetes minor version upgrade.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::upgrade::rollout::cluster;
 
 const ANSWERS: Duration = Duration::from_secs(5);
 
-/// Objects of one resource that are named.
+/// How many objects of a removed API are named in a message.
 const NAMED: usize = 5;
 
 pub(crate) async fn of_api_server(client: &KubeClient) -> Option<u16> {
@@ -53,8 +54,9 @@ impl Node {
         of_api_server(&self.kube.client(&self.access(entry)).ok()?).await
     }
 
-    /// The minor that a part runs with, where it answers. Controllers tell nobody theirs: it is their manifests' once the pods of
-    /// these have begun and listen, for kubelet ends the pod of before first.
+    /// Returns the minor version that a component is running, if it responds. The controllers do
+    /// not report a version, so that of their manifests is used once their pods have started and
+    /// listen; kubelet stops the previous pod first.
     pub async fn answers(
         &self,
         entry: &Entry,
@@ -82,7 +84,8 @@ impl Node {
         }
     }
 
-    /// Why the cluster's API servers cannot go from one minor to another: nodes that would stay behind, and objects that would be lost.
+    /// Returns the reasons why the API servers cannot be upgraded from minor version `from` to
+    /// `to`: kubelets that would be too old, and objects of removed APIs that would be lost.
     pub async fn objections(
         &self,
         entry: &Entry,
@@ -93,7 +96,7 @@ impl Node {
         let mut found = skew::against(to, &cluster::kubelets(&client).await?);
         for minor in from + 1..=to {
             for api in removed_apis(minor).into_iter().filter(|api| !api.lives_on) {
-                let what = format!("{} of {}", api.resource, api.api_version);
+                let what = format!("{} in {}", api.resource, api.api_version);
                 let list = match client
                     .get::<Value>(&format!(
                         "/apis/{}/{}?limit={NAMED}",

@@ -1,5 +1,5 @@
-//! One look at the machine: who is asked, and in which order. Each topic first asks all that takes time, and reads what is on this machine
-//! when every answer is in.
+//! Observes the machine for one reconcile pass. Each topic first runs its slow queries, and reads
+//! local state only after all responses have arrived.
 
 mod etcd;
 mod host;
@@ -13,7 +13,7 @@ use crate::ledger::{Entry, OrderState};
 use crate::network::interfaces;
 use crate::{Node, boot};
 
-/// What all topics of one look go by.
+/// The inputs that all topics of one observation share.
 struct Look<'a> {
     node: &'a Node,
     entry: &'a Entry,
@@ -23,7 +23,8 @@ struct Look<'a> {
 }
 
 impl Look<'_> {
-    /// Whether it is unknown that there is a cluster, and no member of etcd could tell.
+    /// Whether this control plane still has to find out if a cluster exists, and has no local etcd
+    /// member to ask.
     fn seeks_cluster(&self) -> bool {
         self.desired.etcd.elsewhere
             && self.desired.control_planes.is_empty()
@@ -32,7 +33,7 @@ impl Look<'_> {
 }
 
 impl Node {
-    /// One look: all probes at once, each with its own deadline.
+    /// Observes the machine's state. All probes run concurrently, each with its own timeout.
     pub async fn observe(&self, entry: &Entry, desired: &Desired, facts: &HostFacts) -> Observed {
         let mut orders = self.orders();
         let look = Look {
@@ -44,11 +45,13 @@ impl Node {
         };
         let (host, etcd, kube) =
             futures_util::join!(host::ask(&look), etcd::ask(&look), kube::ask(&look));
-        // Asked before and after whose turn it is: an order that begins or ends meanwhile counts.
+        // Check both before and after reading the maintenance lock, so that an operation that
+        // starts or ends in between is counted.
         orders.going_down |= self.orders.in_progress();
         let holds_virtual_ip = interfaces::holds_virtual_ip(&entry.bundle.config);
         let etcd = etcd.seen(&look, holds_virtual_ip).await;
-        // Volumes after etcd's data: data that goes with its disk is not gone for good.
+        // Observe volumes after etcd's data, so that data on a disk that just disappeared is not
+        // considered lost for good.
         let host = host.seen(&look, holds_virtual_ip);
         let kube = kube.seen(&look, &host);
 

@@ -1,5 +1,8 @@
-//! The open order to go down. Its record outlives the agent. That of a reset is in the ledger; the others end with the boot
-//! and are on tmpfs, so that a full disk prevents none and none restarts a machine twice.
+//! Tracks the open machine operation: a reboot, shutdown, upgrade or reset. Its record survives a
+//! restart of the agent.
+//!
+//! A reset is recorded in the ledger. The other operations are recorded on tmpfs and end with the
+//! boot, so a full disk cannot block them and they cannot reboot a machine twice.
 
 mod steps;
 mod virtual_ip;
@@ -14,20 +17,22 @@ use machine_plan::observed::{OpenOrder, Retire};
 use crate::kube::drain::Draining;
 use crate::{NodeError, Tell, durable, files};
 
-/// Between an order and the end of the agent: time for the answer to leave.
+/// The minimum delay between accepting an operation and shutting down, so that the API response can
+/// reach the client.
 pub const ANSWER_FIRST: Duration = Duration::from_secs(1);
 
 const FILE: &str = "machine.order";
 
-/// Shared by the API, which gives them, and the loop.
+/// Holds the open machine operation. The API submits operations, and the reconciler carries them
+/// out.
 pub struct Orders {
     of_boot: PathBuf,
     lasting: PathBuf,
     tell: Tell,
     open: Mutex<Option<Open>>,
-    /// Shared with each call that asks whether the machine may go down.
+    /// Cloned by each API call that is checking whether the machine may go down.
     asking: Arc<()>,
-    /// Held by steps that calling off must not overtake.
+    /// Held during the steps that a cancellation must not overtake.
     gate: tokio::sync::Mutex<()>,
 }
 
@@ -36,7 +41,7 @@ struct Open {
     drain: Option<Draining>,
     retire: Retire,
     committed: bool,
-    /// When this run of the agent has taken it, if it has.
+    /// When this run of the agent accepted the operation. `None` if it was read from a record.
     given: Option<Instant>,
     stepped: Instant,
 }
@@ -55,7 +60,8 @@ impl Open {
 }
 
 impl Orders {
-    /// With what an earlier run has left in the folders of this boot's notes and of the ledger.
+    /// Creates the store, and loads any operation that an earlier run left in the notes directory
+    /// or the ledger directory.
     pub fn new(notes: &Path, ledger: &Path, tell: Tell) -> Arc<Self> {
         let this = Self {
             of_boot: notes.join(FILE),
@@ -69,7 +75,7 @@ impl Orders {
         Arc::new(this)
     }
 
-    /// For tests that give none.
+    /// Returns an empty store for tests that submit no operation.
     #[cfg(test)]
     pub(crate) fn none() -> Arc<Self> {
         Self::new(
@@ -82,32 +88,36 @@ impl Orders {
     fn read(&self) -> Option<Open> {
         [&self.of_boot, &self.lasting].into_iter().find_map(|path| {
             let read = serde_json::from_str(&files::note(path)?);
-            read.inspect_err(|e| (self.tell)(FILE, format!("is damaged, and passed over: {e}")))
+            read.inspect_err(|e| (self.tell)(FILE, format!("ignoring the damaged operation record: {e}")))
                 .ok()
                 .map(Open::new)
         })
     }
 
-    /// While this is held the loop keeps the maintenance lock, which is taken before there is an order.
+    /// Returns a guard that counts as an operation in progress. While it is held, the reconciler
+    /// keeps the maintenance lock, which is acquired before the operation is submitted.
     pub fn asking(&self) -> Arc<()> {
         Arc::clone(&self.asking)
     }
 
-    /// Whether one is open, or being asked for.
+    /// Whether an operation is open, or a request for one is being processed.
     pub fn in_progress(&self) -> bool {
         Arc::strong_count(&self.asking) > 1 || self.lock().is_some()
     }
 
-    /// The one that is open.
+    /// Returns the open operation, if any.
     pub fn open(&self) -> Option<MachineOrder> {
         self.lock().as_ref().map(|open| open.order.clone())
     }
 
-    /// Records an order, or finds that it is open already: its id. The error is another that is open; a forced one takes its place.
+    /// Records an operation and returns its ID, or the ID of an open operation that covers it. If a
+    /// conflicting operation is open, the error is that operation's ID. A forced operation replaces
+    /// the open one.
     pub fn give(&self, order: MachineOrder) -> Result<String, String> {
         let mut open = self.lock();
-        // One that systemd has taken over may have come to nothing since.
-        // A reset would wait in the ledger of a version that may pass over it, until a later one finds it.
+        // A committed operation can be replaced, because the shutdown may have failed since. An
+        // upgrade never replaces a reset: the new version might ignore the reset in its ledger
+        // until a later version finds it.
         let upgrade = matches!(order.verb, MachineVerb::Upgrade { .. });
         let stands = |other: &&Open| {
             (!other.committed && !order.force)
@@ -123,16 +133,16 @@ impl Orders {
         }
         let write = |path| durable::replace(path, &serde_json::to_vec(&order)?, 0o600);
         let lasting =
-            matches!(order.verb, MachineVerb::Reset(_)).then_some((&self.lasting, "this boot"));
+            matches!(order.verb, MachineVerb::Reset(_)).then_some((&self.lasting, "a reboot"));
         for (path, with) in lasting
             .into_iter()
-            .chain([(&self.of_boot, "this run of the agent")])
+            .chain([(&self.of_boot, "a restart of the agent")])
         {
             if let Err(error) = write(path) {
                 (self.tell)(
                     &order.id,
                     format!(
-                        "may end with {with}: cannot write {}: {error}",
+                        "the operation may not survive {with}: cannot write {}: {error}",
                         path.display()
                     ),
                 );
@@ -148,7 +158,8 @@ impl Orders {
             .clone())
     }
 
-    /// Forgets it for good. A reset that a forced reboot had put off is open again then.
+    /// Removes the operation with this ID permanently. A reset that a forced reboot had postponed
+    /// then becomes the open operation again.
     pub fn forget(&self, id: &str) -> Result<(), NodeError> {
         let mut open = self.lock();
         let Some(order) = open
@@ -188,7 +199,7 @@ impl Orders {
         })
     }
 
-    /// A step of this order, if it is still the open one.
+    /// Runs `step` on the open operation, or fails as canceled if `id` is no longer open.
     fn step<T>(&self, id: &str, step: impl FnOnce(&mut Open) -> T) -> Result<T, NodeError> {
         let mut open = self.lock();
         let open = open

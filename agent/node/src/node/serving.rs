@@ -7,7 +7,8 @@ use crate::ledger::Entry;
 use crate::{Node, NodeError};
 
 impl Node {
-    /// News of requests, on a control plane, until the API server ends the watch.
+    /// Yields an item for each change of the kubelets' serving CSRs, until the API server ends the
+    /// watch. Runs on control planes.
     pub async fn serving(&self, entry: &Entry) -> Result<impl Stream<Item = ()> + use<>, String> {
         self.kube.serving_changes(&self.access(entry)).await
     }

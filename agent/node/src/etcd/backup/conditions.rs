@@ -4,7 +4,8 @@ use machine_plan::backup::{BackupsSeen, Failure, RunEnd};
 
 use crate::conditions::{Condition, Kind};
 
-/// What is wrong with them, until one is proven here or by another machine, and sent.
+/// Returns the conditions for failed backups and uploads. A backup failure clears when any machine
+/// has taken a later verified backup.
 pub fn conditions(seen: &BackupsSeen) -> Vec<Condition> {
     let last = seen
         .record

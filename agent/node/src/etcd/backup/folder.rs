@@ -1,5 +1,5 @@
-//! Where copies of etcd's data are kept on this machine: each a file, and beside it what is known of it. What is not whole
-//! has another name, and goes with the next run.
+//! The directory of etcd backups on this machine. Each backup is a snapshot file and a metadata
+//! file. An incomplete snapshot has a different extension and is removed by the next run.
 
 use std::fmt;
 use std::io::{Error, ErrorKind};
@@ -14,47 +14,47 @@ use crate::durable;
 use crate::etcd::Snapshot;
 use crate::paths;
 
-/// How files end: the data, what is known of it, and what is not whole.
+/// The file extension of a complete snapshot.
 const DATA: &str = "db";
 const FACTS: &str = "json";
 const PART: &str = "part";
 const SCRATCH: &str = "proof";
 
-/// How much of one is given at once.
+/// The size in bytes of the chunks in which a backup is streamed.
 const PIECE: usize = 256 << 10;
 
-/// The folder.
+/// The directory that holds this machine's etcd backups.
 #[derive(Debug, Clone)]
 pub struct Folder(PathBuf);
 
-/// What is known of a copy. All that are listed are proven.
+/// The metadata file of a stored etcd backup. Only verified backups have one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
-    /// Format of this: 1.
+    /// The format version of this file. See [`Self::VERSION`].
     pub version: u32,
-    /// What it is called.
+    /// The backup's name, which is also the stem of its file names.
     pub name: String,
-    /// Whose member it was copied from.
+    /// The hostname of the machine whose etcd member provided the snapshot.
     pub machine: String,
-    /// When it was taken, in Unix seconds.
+    /// When the snapshot was taken, in Unix seconds.
     pub taken: i64,
-    /// etcd's, in it.
+    /// The etcd revision of the snapshot.
     pub revision: i64,
-    /// How many keys are in it.
+    /// The number of keys in the snapshot.
     pub keys: i64,
-    /// How long it is.
+    /// The size of the snapshot file in bytes.
     pub bytes: u64,
-    /// Hexadecimal, of the whole file.
+    /// The SHA-256 digest of the whole snapshot file, in hexadecimal.
     pub sha256: String,
-    /// When it was restored and read.
+    /// When the backup was verified by a test restore, in Unix seconds.
     pub proven: i64,
-    /// When it was sent to storage.
+    /// When the backup was uploaded to S3, in Unix seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent: Option<i64>,
 }
 
 impl Kept {
-    /// The format's version.
+    /// The current format version of the metadata file.
     pub const VERSION: u32 = 1;
 }
 
@@ -71,22 +71,23 @@ impl fmt::Display for Folder {
 }
 
 impl Folder {
-    /// This one; tests bring their own.
+    /// Uses the directory at the given path instead of the default location.
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self(folder.into())
     }
 
-    /// Where a copy is written that is not whole yet.
+    /// Returns the path to which a snapshot is written until it has been verified.
     pub fn part(&self, name: &str) -> PathBuf {
         self.0.join(format!("{name}.{PART}"))
     }
 
-    /// Where one is restored to, at a time. Sockets are in it, whose paths have 107 bytes at most: no machine's name is.
+    /// Returns the directory for test restores, which run one at a time. Its name omits the machine
+    /// name because it contains Unix sockets, whose paths are limited to 107 bytes.
     pub fn scratch(&self) -> PathBuf {
         self.0.join(SCRATCH)
     }
 
-    /// Where it is.
+    /// Returns the path of the named backup's snapshot file.
     pub fn data(&self, name: &str) -> PathBuf {
         self.0.join(format!("{name}.{DATA}"))
     }
@@ -95,7 +96,7 @@ impl Folder {
         self.0.join(format!("{name}.{FACTS}"))
     }
 
-    /// Makes the folder where it is missing.
+    /// Creates the backup directory if it does not exist.
     pub fn make(&self) -> std::io::Result<()> {
         if self.0.is_dir() {
             return Ok(());
@@ -106,7 +107,7 @@ impl Folder {
         durable::make_directory(&self.0, 0o700)
     }
 
-    /// Takes away what a run has left that was cut short.
+    /// Removes the files that an interrupted run left behind.
     pub fn tidy(&self) -> std::io::Result<()> {
         if self.scratch().exists() {
             durable::remove_all(&self.scratch())?;
@@ -124,34 +125,36 @@ impl Folder {
         durable::sync(&self.0)
     }
 
-    /// Takes away what is left of one that was not kept, and of the proof of one that was.
+    /// Removes the named backup's partial snapshot, if any, and the test restore directory.
     pub fn forget(&self, name: &str) {
-        // What cannot be removed now is by the next run.
+        // The next run removes anything that cannot be removed now.
         let _ = durable::remove_all(&self.scratch());
         let _ = durable::remove(&self.part(name));
     }
 
-    /// Makes a part a copy. Its facts come last: without them it is none.
+    /// Turns a verified partial snapshot into a backup. The metadata is written last, because a
+    /// snapshot without metadata does not count as a backup.
     pub fn keep(&self, kept: &Kept) -> std::io::Result<()> {
         durable::rename(&self.part(&kept.name), &self.data(&kept.name))?;
         durable::sync(&self.0)?;
         self.note(kept)
     }
 
-    /// Writes down what is known of one.
+    /// Writes a backup's metadata file atomically.
     pub fn note(&self, kept: &Kept) -> std::io::Result<()> {
         let text = serde_json::to_vec(kept)?;
         durable::replace(&self.facts(&kept.name), &text, 0o600)
     }
 
-    /// Removes one. It is none any more before its data goes.
+    /// Removes a backup. The metadata is removed first, so a listed backup always has its snapshot.
     pub fn remove(&self, name: &str) -> std::io::Result<()> {
         durable::remove(&self.facts(name))?;
         durable::sync(&self.0)?;
         durable::remove(&self.data(name))
     }
 
-    /// One of them, part after part, with how much is still to come; none where there is none of that name.
+    /// Streams the named backup in chunks, each with the number of bytes that remain. Returns
+    /// `None` if there is no such backup.
     pub async fn read(&self, name: &str) -> std::io::Result<Option<Snapshot>> {
         if !is_name(name) || !self.facts(name).exists() {
             return Ok(None);
@@ -168,7 +171,7 @@ impl Folder {
         Ok(Some(parts.boxed()))
     }
 
-    /// All that are whole, the newest first.
+    /// Lists all complete backups, newest first.
     pub fn list(&self) -> std::io::Result<Vec<Kept>> {
         let entries = match std::fs::read_dir(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -189,10 +192,11 @@ impl Folder {
     }
 }
 
-/// One that a later agent has written in another way is none of this one's.
+/// Reads a metadata file. Returns `None` if it has another format version, such as one from a newer
+/// agent.
 fn read(path: &std::path::Path) -> std::io::Result<Option<Kept>> {
     let text = match std::fs::read(path) {
-        // It was just removed.
+        // The backup was removed after the directory was listed.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         text => text?,
     };

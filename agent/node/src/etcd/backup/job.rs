@@ -1,4 +1,5 @@
-//! What the agent has the program do, and what became of it: two files of this boot.
+//! The job file and the result file through which the agent communicates with a backup or upload
+//! process. Both files last only until the next boot.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,50 +15,55 @@ use crate::durable;
 use crate::paths::NOTES;
 use crate::time::now_ms;
 
-/// A program that does one job, and ends.
+/// A helper process that reads a job file, does the job, writes a result file and exits.
 pub struct Work {
-    /// Its unit.
+    /// The systemd unit that runs the process.
     pub unit: &'static str,
-    /// The files' names: what it is to do,
+    /// The name of the file in which the agent describes the job.
     pub job: &'static str,
-    /// and what became of it.
+    /// The name of the file to which the process writes the result.
     pub end: &'static str,
 }
 
-/// What API servers begin their keys with, unless they are told otherwise.
+/// The API server's default prefix for etcd keys (`--etcd-prefix`).
 const PREFIX: &str = "/registry";
 
-/// As many as a rollout over two minors of Kubernetes and one of etcd takes.
+/// How many backups are kept if the config has no backup settings. A rollout across two Kubernetes
+/// minor versions and one etcd minor version takes this many.
 const KEPT: usize = 3;
 
-/// One run.
+/// The parameters of one backup or upload run, as stored in the job file.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Job {
-    /// After how many seconds of the boot.
+    /// When the job was created, in seconds since boot.
     pub began: u64,
-    /// This machine's member,
+    /// The ID of this machine's etcd member.
     pub member: MemberId,
-    /// its name,
+    /// This machine's hostname.
     pub machine: String,
-    /// its address,
+    /// The IP address of this machine's etcd member.
     pub address: IpAddr,
-    /// and where its peers reach it.
+    /// The peer URL of this machine's etcd member.
     pub peer_url: String,
-    /// See [`machine_plan::action::Action::BackUpEtcd`].
+    /// The etcd revision at which the shared backup record was observed: 0 if there is no record,
+    /// and `None` if the record could not be parsed.
     pub over: Option<i64>,
-    /// How many are kept.
+    /// How many backups to keep on this machine.
     pub keep: usize,
-    /// A key that every cluster has.
+    /// An etcd key that every Kubernetes cluster has. Verification checks that the snapshot
+    /// contains it.
     pub first_key: String,
-    /// Where copies are sent.
+    /// The S3 bucket and credentials for uploads, if configured.
     pub store: Option<Store>,
-    /// Where the member's `etcd` and `etcdutl` are, unless they are the image's newest.
+    /// The directory of the `etcd` and `etcdutl` binaries, if the member runs an older version than
+    /// the image's newest.
     #[serde(default)]
     pub programs: Option<String>,
 }
 
 impl Job {
-    /// What a config asks for; of one that asks for none, a few are kept here. `proxy`: by whom a host is reached.
+    /// Builds a job from the config's backup settings. Without such settings, a few backups are
+    /// kept locally. `proxy` returns the proxy to use for a given host.
     pub fn new(
         config: &MachineConfig,
         secrets: Option<&ClusterSecrets>,
@@ -99,24 +105,25 @@ impl Job {
         }
     }
 
-    /// For the program that does it: it holds the storage's key.
+    /// Serializes the job for the job file. The result is a secret because it contains the S3
+    /// credentials.
     pub fn written(&self) -> anyhow::Result<Secret> {
         Ok(Secret::new(serde_json::to_string(self)?))
     }
 }
 
 impl Work {
-    /// Where the agent writes what is to be done.
+    /// Returns the path of the job file.
     pub fn path(&self) -> PathBuf {
         Path::new(NOTES).join(self.job)
     }
 
-    /// Does it, and writes down what became of it.
+    /// Reads the job file, runs `work` on the job, and writes the result file.
     pub async fn run(&self, work: impl AsyncFnOnce(&Job) -> RunEnd) -> anyhow::Result<()> {
         let path = self.path();
-        let text = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+        let text = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let job: Job = serde_json::from_slice(&text)
-            .with_context(|| format!("understand {}", path.display()))?;
+            .with_context(|| format!("cannot parse {}", path.display()))?;
         let mut end = work(&job).await;
         end.at = now_ms() / 1000;
         end.took = crate::boot::uptime().as_secs().saturating_sub(job.began);
@@ -129,10 +136,11 @@ impl Work {
         };
         let path = Path::new(NOTES).join(self.end);
         durable::replace(&path, &serde_json::to_vec(&run)?, 0o600)
-            .with_context(|| format!("write {}", path.display()))
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// The last run of this boot, and what became of it, or of the one before it while it runs.
+    /// Returns the latest run of this boot and the latest result. While a run is in progress, the
+    /// result is that of the previous run.
     pub fn runs(&self) -> Runs {
         self.runs_in(Path::new(NOTES))
     }

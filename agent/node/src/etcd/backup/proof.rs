@@ -1,5 +1,6 @@
-//! Whether a copy is any good: restored into an etcd of its own, which nobody else knows, and read there. It listens on
-//! sockets in a folder of root's alone, is in nobody's list of members, and ends with the proof.
+//! Verifies a snapshot by restoring it into a temporary etcd and reading from that. The temporary
+//! etcd listens only on Unix sockets in a root-only directory, belongs to no cluster, and is killed
+//! afterwards.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -14,26 +15,27 @@ use crate::durable;
 use crate::etcd::cluster::scratch;
 use crate::host::programs;
 
-/// How long a program may take over one: for gigabytes on a slow disk that others use.
+/// The timeout for each `etcdutl` command. It allows for several gigabytes on a slow, shared disk.
 const RESTORES: Duration = Duration::from_secs(1200);
 
-/// How long the etcd may take until it answers.
+/// How long to wait for the temporary etcd to respond.
 const ANSWERS: Duration = Duration::from_secs(600);
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Where nobody listens: it has no peers.
+/// A placeholder peer URL on which nothing listens. The temporary etcd has no peers.
 const NOWHERE: &str = "http://localhost:1";
 
-/// The files' names in its folder, which it is started in: a socket's path has 107 bytes at most. etcd 3.6 wants a port in it.
+/// The client socket, relative to etcd's working directory because socket paths are limited to 107
+/// bytes. etcd 3.6 requires a port in the name.
 const CLIENTS: &str = "clients.sock:0";
 const LOG: &str = "log";
 
-/// What was read.
+/// The facts that were read from a restored snapshot.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Proof {
     pub(super) revision: i64,
     pub(super) keys: i64,
-    /// Whether the key is there that every cluster has.
+    /// Whether the snapshot contains the key that every Kubernetes cluster has.
     pub(super) begun: bool,
 }
 
@@ -44,7 +46,8 @@ struct SnapshotStatus {
     total_key: i64,
 }
 
-/// Restores a copy below `scratch`, and compares what it has with what the copy says of itself.
+/// Restores a snapshot below `scratch`, and checks that the restored key count matches `etcdutl
+/// snapshot status`.
 pub(super) async fn prove(
     at: &Path,
     copy: &Path,
@@ -56,10 +59,10 @@ pub(super) async fn prove(
     let told = ["snapshot", "status", &copy, "--write-out=json"];
     let told = programs::run(&etcdutl, &told, "", RESTORES).await?;
     let told: SnapshotStatus =
-        serde_json::from_str(&told).context("understand etcdutl snapshot status")?;
+        serde_json::from_str(&told).context("cannot parse the output of etcdutl snapshot status")?;
 
     durable::make_directory(scratch, 0o700)
-        .with_context(|| format!("make {}", scratch.display()))?;
+        .with_context(|| format!("cannot create {}", scratch.display()))?;
     let data = format!("--data-dir={}", scratch.join("data").display());
     let restore = [
         "snapshot",
@@ -75,13 +78,14 @@ pub(super) async fn prove(
 
     let mut etcd = start(&at.join("etcd"), scratch)?;
     let read = read(&mut etcd, scratch, told.revision, first_key).await;
-    // Whatever it has said: it is not left running.
+    // Stop the temporary etcd whether or not the read succeeded.
     let _ = etcd.kill().await;
     let (keys, begun) = read?;
-    // A recovery raises the revision by an entry without a key, which etcd gives to nobody and the copy counts.
+    // After a recovery, the snapshot counts one extra entry that only bumps the revision. That
+    // entry has no key, so etcd never returns it.
     ensure!(
         (0..=1).contains(&(told.total_key - keys)),
-        "restored, it has {keys} keys, and says that there are {}",
+        "the restored etcd has {keys} keys, but the snapshot's status reports {}",
         told.total_key
     );
     Ok(Proof {
@@ -92,7 +96,7 @@ pub(super) async fn prove(
 }
 
 fn start(program: &Path, scratch: &Path) -> anyhow::Result<Child> {
-    let log = std::fs::File::create(scratch.join(LOG)).context("make a log")?;
+    let log = std::fs::File::create(scratch.join(LOG)).context("cannot create the log file for the restored etcd")?;
     let child = Command::new(program)
         .current_dir(scratch)
         .args([
@@ -110,7 +114,7 @@ fn start(program: &Path, scratch: &Path) -> anyhow::Result<Child> {
         .stderr(log)
         .kill_on_drop(true)
         .spawn();
-    child.with_context(|| format!("start {}", program.display()))
+    child.with_context(|| format!("cannot start {}", program.display()))
 }
 
 async fn read(
@@ -126,14 +130,14 @@ async fn read(
             Ok(read) => return Ok(read),
             Err(why) => why,
         };
-        if let Some(status) = etcd.try_wait().context("hear of the restored etcd")? {
+        if let Some(status) = etcd.try_wait().context("cannot check whether the restored etcd is still running")? {
             let log = std::fs::read_to_string(scratch.join(LOG)).unwrap_or_default();
             let last = log.lines().last().unwrap_or("nothing");
-            bail!("the restored etcd ended ({status}): it said {last}");
+            bail!("the restored etcd exited ({status}); last log line: {last}");
         }
         if Instant::now() >= until {
             bail!(
-                "the restored etcd does not answer within {} s: {why}",
+                "the restored etcd did not respond within {} s: {why}",
                 ANSWERS.as_secs()
             );
         }

@@ -1,4 +1,4 @@
-//! The way of a copy from etcd onto the disk.
+//! Downloads a snapshot from the local etcd member to a file.
 
 use std::path::Path;
 use std::pin::pin;
@@ -13,24 +13,25 @@ use tokio::io::AsyncWriteExt;
 use super::job::Job;
 use super::{Backup, failure};
 
-/// What has come.
+/// The size and digest of a downloaded snapshot.
 pub(super) struct Received {
     pub(super) bytes: u64,
     pub(super) sha256: String,
 }
 
-/// All of this machine's own data, synced. Nothing is written where it would leave too little room.
+/// Downloads the local member's snapshot to `path` and syncs it. Fails before writing if the
+/// snapshot would leave too little free space.
 pub(super) async fn receive(by: &Backup, job: &Job, to: &Path) -> Result<Received, Failure> {
     let unwritten =
         |error: std::io::Error| failure(format!("cannot write {}: {error}", to.display()));
     let at = [job.address].into();
     let parts = by.etcd.snapshot(&at, Some(&job.peer_url)).await;
-    let parts = parts.map_err(|why| failure(format!("etcd gives no copy: {why}")))?;
+    let parts = parts.map_err(|why| failure(format!("cannot get a snapshot from etcd: {why}")))?;
     let mut parts = pin!(parts);
     let (mut file, mut checked) = (None, Checked::default());
     while let Some(part) = parts.next().await {
         let (part, left) =
-            part.map_err(|why| failure(format!("etcd broke the copy off: {why}")))?;
+            part.map_err(|why| failure(format!("the snapshot stream from etcd was interrupted: {why}")))?;
         let file = match &mut file {
             Some(file) => file,
             None => {
@@ -47,18 +48,18 @@ pub(super) async fn receive(by: &Backup, job: &Job, to: &Path) -> Result<Receive
         file.write_all(&part).await.map_err(unwritten)?;
     }
     let Some(mut file) = file else {
-        return Err(failure("etcd gives an empty copy".to_owned()));
+        return Err(failure("etcd returned an empty snapshot".to_owned()));
     };
     file.flush().await.map_err(unwritten)?;
     file.sync_all().await.map_err(unwritten)?;
     let bytes = checked.size();
     let sha256 = checked
         .finish()
-        .map_err(|why| failure(format!("etcd's copy is damaged: {why}")))?;
+        .map_err(|why| failure(format!("the snapshot from etcd is corrupt: {why}")))?;
     Ok(Received { bytes, sha256 })
 }
 
-/// What the file system has that a file would be on.
+/// Returns the size and free space of the file system that would hold `path`.
 pub(super) fn room(path: &Path) -> std::io::Result<Room> {
     let facts = rustix::fs::statvfs(path.parent().unwrap_or(path))?;
     Ok(Room {

@@ -1,4 +1,5 @@
-//! Copies on their way to storage, by a program of its own: what speaks S3 is as large as half the agent.
+//! Uploads backups to S3 by running `machined-offsite`. The S3 client is a separate binary because
+//! it is half as large as the agent.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,34 +14,35 @@ use super::folder::Kept;
 use super::job::Job;
 use super::{Backup, now};
 
-/// What speaks S3.
+/// The name of the binary that uploads to S3.
 const PROGRAM: &str = "machined-offsite";
 
-/// It ends by itself when its time is over, and takes back what is half done there.
+/// The extra time that the uploader gets after its own deadline, in which it aborts an incomplete
+/// upload and exits.
 const ENDS: Duration = Duration::from_secs(300);
 
 const UNSENT: &str =
-    "see cluster.etcd.backup.s3 and backupStore of the ClusterSecrets; it is tried again by itself";
+    "check cluster.etcd.backup.s3 in the config and backupStore in the ClusterSecrets; the upload is retried automatically";
 
-const UNPRUNED: &str = "let its key list and delete there; or set cluster.etcd.backup.s3.keep to 0, and give the bucket a rule \
-                        that removes them";
+const UNPRUNED: &str = "allow the S3 access key to list and delete objects; or set cluster.etcd.backup.s3.keep to 0 and \
+ add a lifecycle rule to the bucket that removes old backups";
 
-/// By the codes that all storage of this kind answers with.
+/// Returns the remedy for a failed upload, based on the standard S3 error code in the message.
 fn next_step(why: &str) -> &'static str {
     let says = |code: &str| why.contains(code);
     match () {
         () if says("RequestTimeTooSkewed") => {
-            "set this machine's clock, or name servers in machine.network.timeServers; it is tried again by itself"
+            "set this machine's clock, or configure machine.network.timeServers; the upload is retried automatically"
         }
         () if says("AuthorizationHeaderMalformed") || says("PermanentRedirect") => {
-            "write the bucket's own region into cluster.etcd.backup.s3.region"
+            "set cluster.etcd.backup.s3.region to the bucket's region"
         }
         () => UNSENT,
     }
 }
 
 impl Backup {
-    /// What becomes of all that were not sent.
+    /// Uploads the pending backups, if the job has an S3 bucket, and returns the outcome.
     pub async fn sent(&self, job: &Job) -> RunEnd {
         let mut end = RunEnd::default();
         if let Some(store) = &job.store {
@@ -52,19 +54,20 @@ impl Backup {
         end
     }
 
-    /// The newest first: it is worth most. Where one was taken meanwhile, that is the next one.
+    /// Uploads pending backups, newest first because the newest is the most valuable. The list is
+    /// read again after each upload to pick up new backups. Returns the pruning failure, if any.
     async fn send(&self, store: &Store) -> Result<Option<Failure>, Failure> {
         let place = &store.place;
         let failed = |name: &str, why: String| Failure {
             next: next_step(&why).to_owned(),
-            why: format!("{name} is not sent to {}: {why}", place.bucket),
+            why: format!("cannot upload {name} to bucket {}: {why}", place.bucket),
         };
         let mut unpruned = None;
         loop {
             let kept = self.folder.list();
-            let kept = kept.map_err(|error| failed("a copy", error.to_string()))?;
+            let kept = kept.map_err(|error| failed("a backup", error.to_string()))?;
             let names: Vec<_> = kept.iter().map(|copy| copy.name.as_str()).collect();
-            // Those would be taken away there at once.
+            // Skip backups that the bucket's retention limit would delete immediately.
             let vain = match place.keep {
                 0 => Vec::new(),
                 keep => superfluous(&names, now(), keep),
@@ -78,7 +81,7 @@ impl Backup {
             let over = self.send_one(store, copy).await;
             let over = over.map_err(|error| failed(&copy.name, format!("{error:#}")))?;
             unpruned = over.map(|why| Failure {
-                why: format!("older copies stay in {}: {why}", place.bucket),
+                why: format!("cannot delete old backups from bucket {}: {why}", place.bucket),
                 next: UNPRUNED.to_owned(),
             });
             let noted = self.folder.note(&Kept {
@@ -89,7 +92,7 @@ impl Backup {
         }
     }
 
-    /// Why older ones are still there, if they are.
+    /// Uploads one backup. Returns the reason if old backups could not be deleted from the bucket.
     async fn send_one(&self, store: &Store, copy: &Kept) -> anyhow::Result<Option<String>> {
         let limit = time_for(copy.bytes);
         let sending = Sending {
@@ -107,24 +110,25 @@ impl Backup {
                 if tenths > shown {
                     shown = tenths;
                     let (done, all) = (bytes >> 20, copy.bytes >> 20);
-                    tracing::info!("{}: {done} of {all} MiB are sent", copy.name);
+                    tracing::info!("backup {}: uploaded {done} of {all} MiB", copy.name);
                 }
             }
             Progress::Versions => tracing::info!(
-                "{} keeps versions: what is removed there takes room until a lifecycle rule of the bucket removes it",
+                "bucket {} has versioning enabled: deleted backups use space until a lifecycle rule removes them",
                 store.place.bucket
             ),
             Progress::Unpruned(why) => unpruned = Some(why),
         };
         let program = self.programs.join(PROGRAM).display().to_string();
         let done = tokio::time::timeout(limit + ENDS, told_by(&program, told, hear)).await;
-        done.with_context(|| format!("{PROGRAM} does not end"))??;
-        tracing::info!("{} is sent to {}", copy.name, store.place.bucket);
+        done.with_context(|| format!("{PROGRAM} did not exit in time"))??;
+        tracing::info!("uploaded backup {} to bucket {}", copy.name, store.place.bucket);
         Ok(unpruned)
     }
 }
 
-/// Runs it, and hears how far it is. Its last complaint is the error.
+/// Runs the uploader with `request` on stdin and passes its progress to `on_progress`. If it fails,
+/// the error is the last line of its stderr.
 async fn told_by(
     program: &str,
     told: Secret,
@@ -140,7 +144,7 @@ async fn told_by(
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let tell = async {
         if let Some(mut stdin) = stdin {
-            // One that does not read has its reasons, and says them.
+            // If the uploader does not read its input, it reports the cause on stderr.
             let _ = stdin.write_all(told.expose().as_bytes()).await;
         }
     };
@@ -148,7 +152,7 @@ async fn told_by(
         let Some(stdout) = stdout else { return };
         let mut lines = BufReader::new(stdout).lines();
         while let Ok(Some(line)) = lines.next_line().await {
-            // What a later one says is none of this one's.
+            // Ignore unknown lines, which a newer uploader may print.
             if let Ok(progress) = serde_json::from_str(&line) {
                 hear(progress);
             }
@@ -162,11 +166,11 @@ async fn told_by(
         said
     };
     let ((), (), said, status) = tokio::join!(tell, heard, complains, child.wait());
-    let status = status.with_context(|| format!("cannot hear {program}"))?;
+    let status = status.with_context(|| format!("cannot wait for {program} to exit"))?;
     if !status.success() {
         let said = String::from_utf8_lossy(&said);
         let last = said.lines().rfind(|line| !line.trim().is_empty());
-        bail!("{}", last.unwrap_or("it failed without a word"));
+        bail!("{}", last.unwrap_or("the uploader failed without an error message"));
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! What all machines know of copies of etcd's data: one key, changed only by who knows what it was.
+//! The backup record, through which machines coordinate etcd backups. It is one etcd key that is
+//! changed only by compare-and-swap on its revision.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,15 +12,17 @@ use machine_plan::observed::Probe;
 use super::EtcdClient;
 use super::link::{Failed, limited, said};
 
-/// Where it is kept.
+/// The etcd key of the backup record.
 pub(super) const BACKUP: &str = "/machined/v1/backup";
 
-/// How often it is tried to write down what became of a copy, where others write too.
+/// How many times to try recording a backup's result when other machines change the record
+/// concurrently.
 const TRIES: usize = 5;
 
 impl EtcdClient {
-    /// Tells the others that this machine takes a copy, in the place of what was seen: then what the last proven one was,
-    /// if there is any. None: another machine was quicker.
+    /// Records that this machine is taking a backup, if the record is still at `expected_revision`.
+    /// Returns `None` if another machine changed the record first; otherwise returns the last
+    /// verified backup, if any.
     pub async fn claim_backup(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -41,7 +44,8 @@ impl EtcdClient {
         Ok(told.then_some(record.last))
     }
 
-    /// Tells them what became of it.
+    /// Removes this member's claim from the backup record, and records `last` as the newest backup
+    /// if it is set.
     pub async fn finish_backup(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -65,7 +69,7 @@ impl EtcdClient {
                 return Ok(());
             }
         }
-        Err("other machines write again and again".to_owned())
+        Err("other machines keep changing the backup record".to_owned())
     }
 }
 
@@ -75,14 +79,14 @@ async fn replace(
     over: i64,
 ) -> Result<bool, Failed> {
     let txn = Txn::new()
-        // A key that is not there has revision 0.
+        // A missing key has revision 0.
         .when([Compare::mod_revision(BACKUP, CompareOp::Equal, over)])
         .and_then([TxnOp::put(BACKUP, record.written()?, None)]);
     let answer = limited(client.txn(txn)).await.map_err(said)?;
     Ok(answer.succeeded())
 }
 
-/// What is kept.
+/// Finds and parses the backup record among the given etcd keys.
 pub(super) fn recorded(kept: &[KeyValue]) -> Probe<RecordSeen> {
     let Some(kept) = kept.iter().find(|kept| kept.key() == BACKUP.as_bytes()) else {
         return Probe::Absent;
@@ -92,6 +96,6 @@ pub(super) fn recorded(kept: &[KeyValue]) -> Probe<RecordSeen> {
             record,
             revision: kept.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("{BACKUP} in etcd: {why}")),
+        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {BACKUP}: {why}")),
     }
 }

@@ -1,4 +1,5 @@
-//! What etcd's members say of themselves, with or without a quorum, and what keeps them well.
+//! Reads the status of etcd members, with or without quorum, and runs maintenance: compaction,
+//! defragmentation and clearing alarms.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,10 +15,11 @@ use super::link::{Failed, at_member, limited, said};
 use super::maintenance_lock::TURN;
 use super::{EtcdClient, Voter, address};
 
-/// A member serves nothing meanwhile: some seconds for each gigabyte.
+/// The timeout for compaction and defragmentation. Defragmentation takes a few seconds per
+/// gigabyte, during which the member serves no requests.
 const DEFRAGMENTATION: Duration = Duration::from_secs(300);
 
-/// What etcd says of a revision that is forgotten already.
+/// Part of etcd's error for a revision that is already compacted.
 const COMPACTED: &str = "has been compacted";
 
 const ALARMS: [(AlarmType, &str); 2] = [
@@ -26,7 +28,8 @@ const ALARMS: [(AlarmType, &str); 2] = [
 ];
 
 impl EtcdClient {
-    /// All that can be known, asked at these addresses; also where nobody has a quorum's word.
+    /// Collects the members, their status, the alarms and the maintenance lock. Without quorum, it
+    /// still returns the members and their status.
     pub async fn look(&self, at: &BTreeSet<IpAddr>) -> EtcdSeen {
         let why = match self.voter(at).await {
             Ok(voter) => {
@@ -47,7 +50,7 @@ impl EtcdClient {
             }
             Err(why) => why,
         };
-        // Each tells whom it remembers.
+        // Without quorum, ask each member for its local member list and use the longest.
         let lists = join_all(at.iter().map(|ip| self.remembers(*ip))).await;
         let voter = lists.into_iter().flatten().max_by_key(|v| v.members.len());
         let members = match voter {
@@ -65,7 +68,7 @@ impl EtcdClient {
     async fn remembers(&self, ip: IpAddr) -> Option<Voter> {
         let mut client = self.connect(ip).await.ok()?;
         let list = limited(client.member_list()).await.ok()?;
-        let why = "without the quorum's word";
+        let why = "etcd has no quorum";
         let (lock, backup) = (
             Probe::Unreadable(why.to_owned()),
             Probe::Unreadable(why.to_owned()),
@@ -73,7 +76,7 @@ impl EtcdClient {
         Some(Voter::of(ip, &list, lock, backup, client))
     }
 
-    /// Every member that this one lists, each with its own words.
+    /// Queries the status of every member in the voter's member list.
     pub(super) async fn seen(&self, voter: Voter) -> Vec<MemberSeen> {
         let asked = voter.members.iter().map(|m| self.status(m, &voter));
         let answers = join_all(asked).await;
@@ -94,11 +97,11 @@ impl EtcdClient {
         voter.members.iter().zip(answers).map(one).collect()
     }
 
-    // What it says of itself. The voter that was asked for the list is asked over the same connection,
-    // wherever it is listed.
+    // Queries one member's status. The voter that provided the list is queried over the existing
+    // connection, whatever address it is listed under.
     async fn status(&self, member: &Member, voter: &Voter) -> Probe<StatusResponse> {
         let asked = async {
-            let listed = address(member).ok_or("its address is not known");
+            let listed = address(member).ok_or("the member's address is unknown");
             let (ip, mut client) = if member.id == voter.id {
                 (voter.ip, voter.client.clone())
             } else {
@@ -106,14 +109,14 @@ impl EtcdClient {
             };
             let status = limited(client.status()).await;
             let status = status.map_err(|e| at_member(ip, e))?;
-            // One of the others, which is listed elsewhere: an address has changed hands.
+            // Detect an address that now belongs to a different member of the cluster.
             let who = answers(&status);
             match voter
                 .members
                 .iter()
                 .find(|m| m.id.0 == who && m.id != member.id)
             {
-                Some(other) => Err(format!("{ip}: {} answers there", other.shown())),
+                Some(other) => Err(format!("{ip}: a different etcd member, {}, responds at this address", other.shown())),
                 None => Ok(status),
             }
         };
@@ -125,7 +128,8 @@ impl EtcdClient {
         }
     }
 
-    /// Whether the member at an address serves, and only says that it is not well because of an alarm.
+    /// Whether the member at `ip` has a leader and reports an alarm. Such a member serves requests
+    /// but fails its health check.
     pub async fn is_alarmed(&self, ip: IpAddr) -> bool {
         let Ok(mut client) = self.connect(ip).await else {
             return false;
@@ -134,37 +138,39 @@ impl EtcdClient {
         status.is_ok_and(|status| status.leader() != 0 && tells(status.errors()))
     }
 
-    /// Has etcd forget what was before now, which is what a defragmentation can give back. The API server
-    /// does so every five minutes, but not where etcd takes no writes. Returns the revision.
+    /// Compacts etcd's history up to the current revision and returns that revision, so that
+    /// defragmentation can free the space. The API server compacts every five minutes, but cannot
+    /// while etcd rejects writes.
     pub async fn compact(&self, at: &BTreeSet<IpAddr>) -> Result<i64, String> {
         let mut client = self.voter(at).await?.client;
         let now = limited(client.get(TURN, None)).await.map_err(said)?;
         let now = now.header().map_or(0, |header| header.revision());
         let options = CompactionOptions::new().with_physical();
-        // Each member has to go through all that it has.
+        // Use the long timeout, because each member has to scan its whole database.
         let done = tokio::time::timeout(DEFRAGMENTATION, client.compact(now, Some(options))).await;
         match done {
             Ok(Err(e)) if !e.to_string().contains(COMPACTED) => Err(said(e)),
             Ok(_) => Ok(now),
-            Err(_) => Err(format!("not done within {} s", DEFRAGMENTATION.as_secs())),
+            Err(_) => Err(format!("compaction did not finish within {} s", DEFRAGMENTATION.as_secs())),
         }
     }
 
-    /// Has a member give back what its database does not use.
+    /// Defragments the member at `ip`, which returns its database's unused space to the file
+    /// system.
     pub async fn defragment(&self, ip: IpAddr) -> Result<(), String> {
         let mut client = self.connect(ip).await?;
         let done = tokio::time::timeout(DEFRAGMENTATION, client.defragment()).await;
         match done {
             Ok(done) => done.map(drop).map_err(|e| at_member(ip, e)),
             Err(_) => Err(format!(
-                "{ip}: not done within {} s",
+                "{ip}: defragmentation did not finish within {} s",
                 DEFRAGMENTATION.as_secs()
             )),
         }
     }
 
-    /// The same as the agent does it by itself: of an etcd that is full all history goes first, and a member that
-    /// is this machine's (`own`) and leads hands over.
+    /// Defragments the member at `ip` as automatic maintenance does. Compacts first if etcd is
+    /// `full`, and transfers leadership first if the member is this machine's (`own`).
     pub async fn give_back(
         &self,
         own: (IpAddr, &str),
@@ -175,13 +181,14 @@ impl EtcdClient {
             self.compact(&[own.0].into()).await?;
         }
         if ip == own.0 {
-            // Where nothing can be written, nobody could be told that it hands over.
+            // A full etcd rejects writes, so the transfer cannot depend on the membership change
+            // lock.
             self.forfeit(own.0, own.1, full).await?;
         }
         self.defragment(ip).await
     }
 
-    /// Takes one alarm back.
+    /// Clears the named alarm of one member.
     pub async fn disarm(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -190,7 +197,7 @@ impl EtcdClient {
     ) -> Result<(), String> {
         let mut client = self.voter(at).await?.client;
         let kind = ALARMS.iter().find(|(_, word)| *word == alarm);
-        let (kind, _) = kind.ok_or_else(|| format!("no alarm is called {alarm}"))?;
+        let (kind, _) = kind.ok_or_else(|| format!("unknown etcd alarm {alarm}"))?;
         let mut options = etcd_client::AlarmOptions::new();
         options.with_member(id.0);
         let done = limited(client.alarm(AlarmAction::Deactivate, *kind, Some(options))).await;
@@ -198,25 +205,25 @@ impl EtcdClient {
     }
 }
 
-/// Who it is that answers.
+/// Returns the ID of the member that sent the response.
 fn answers(status: &StatusResponse) -> u64 {
     status.header().map_or(0, |header| header.member_id())
 }
 
-/// Whether a member says that there are alarms, whosever they are.
+/// Whether the member's status mentions an alarm of any member.
 pub(super) fn tells_of_alarms(seen: &MemberSeen) -> bool {
     let told = seen.told.seen();
     told.is_some_and(|told| tells(&told.errors))
 }
 
-// As etcd writes them there: "memberID:123 alarm:NOSPACE".
+// etcd reports alarms among the status errors as "memberID:123 alarm:NOSPACE".
 fn tells(errors: &[String]) -> bool {
     errors.iter().any(|error| error.contains("alarm:"))
 }
 
 type Alarms = Vec<(MemberId, String)>;
 
-/// Those of members, and those of who is none any more.
+/// Splits alarms into those of current members and those of removed members.
 pub(super) fn sorted(members: &[MemberSeen], alarms: Alarms) -> (Alarms, Alarms) {
     let listed = |(id, _): &(MemberId, String)| members.iter().any(|seen| seen.member.id == *id);
     let alarms = alarms.into_iter().filter(|(id, _)| *id != NOBODY);

@@ -1,5 +1,5 @@
-//! Members are added and promoted one at a time: of two such changes in the same moment etcd drops one
-//! without a word, and who asked for that one waits for nothing until it gives up.
+//! A short-lived lock that serializes etcd membership changes. If two members are added or promoted
+//! at the same moment, etcd silently drops one request, and its caller waits until it times out.
 
 use std::time::Duration;
 
@@ -8,24 +8,25 @@ use tokio::time::Instant;
 
 use super::link::{Failed, limited};
 
-/// Who changes who the members are, at the moment: its peer URL, or of which member it is.
+/// The lock's etcd key. Its value is the peer URL or the ID of the member that is being changed.
 const CHANGE: &str = "/machined/v1/change";
 
-/// Seconds that it lasts, longer than it is waited for and a change takes: one whose machine dies in between
-/// does not keep the others.
+/// The lock's lease time. It is longer than the wait for the lock plus a change, and it frees the
+/// lock if the holder dies.
 const LEASE_SECONDS: i64 = 15;
 
-/// How long it is waited for, and how soon again.
+/// How long to wait for another machine to release the lock.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_RETRY: Duration = Duration::from_millis(50);
 
-/// This machine's change, until it is over.
+/// The membership change lock, as held by this machine. It contains the lease ID, or `None` if etcd
+/// refused the lock.
 pub(super) struct MemberChange(Option<i64>);
 
 impl MemberChange {
-    /// Begins it once no other machine's is under way. Where etcd refuses the key, as it does any while it is
-    /// full or its data differs, the change goes on without: membership may still be changed then, and may
-    /// have to be.
+    /// Waits for the lock and takes it. If etcd rejects the write, as it does while it is full or
+    /// corrupt, the caller continues without the lock, because a membership change may be needed to
+    /// repair the cluster.
     pub(super) async fn begin(client: &mut Client, what: &str) -> Result<Self, Failed> {
         let Ok(lease) = limited(client.lease_grant(LEASE_SECONDS, None)).await else {
             return Ok(Self(None));
@@ -35,7 +36,7 @@ impl MemberChange {
         loop {
             let with = PutOptions::new().with_lease(lease.id());
             let taking = Txn::new()
-                // A key that is not there has revision 0.
+                // A missing key has revision 0.
                 .when([Compare::mod_revision(CHANGE, CompareOp::Equal, 0)])
                 .and_then([TxnOp::put(CHANGE, what, Some(with))]);
             match limited(client.txn(taking)).await {
@@ -43,7 +44,7 @@ impl MemberChange {
                 Ok(_) if Instant::now() < until => tokio::time::sleep(CHANGE_RETRY).await,
                 Ok(_) => {
                     change.end(client).await;
-                    return Err("another machine changes who the members are".to_owned());
+                    return Err("another machine is changing etcd's membership".to_owned());
                 }
                 Err(_) => {
                     change.end(client).await;
@@ -53,7 +54,7 @@ impl MemberChange {
         }
     }
 
-    /// Ends it. Where that fails it ends by itself.
+    /// Releases the lock. If that fails, the lease expires instead.
     pub(super) async fn end(self, client: &mut Client) {
         if let Some(lease) = self.0 {
             let _ = limited(client.lease_revoke(lease)).await;

@@ -1,4 +1,4 @@
-//! Who leads.
+//! Transfers etcd leadership away from this machine's member.
 
 use std::net::IpAddr;
 
@@ -10,16 +10,17 @@ use super::change::MemberChange;
 use super::link::{at_member, limited};
 
 impl EtcdClient {
-    /// Has the member here, if it leads, hand over to the voter that has come furthest. Returns the
-    /// new leader's name; none where there was nothing to hand over, or nobody to. Where it `goes` anyway, a
-    /// change of members that is under way does not keep it.
+    /// If the local member is the leader, transfers leadership to the voter with the highest
+    /// applied index and returns that voter's name. Returns `None` if the local member is not the
+    /// leader or no other voter responds. With `force`, a membership change in progress does not
+    /// prevent the transfer.
     pub async fn forfeit(
         &self,
         own: IpAddr,
         own_url: &str,
         goes: bool,
     ) -> Result<Option<String>, String> {
-        // Who does not answer does not lead for long.
+        // A member that does not respond soon loses leadership anyway.
         let Probe::Seen(members) = self.members(&[own].into()).await else {
             return Ok(None);
         };
@@ -32,9 +33,9 @@ impl EtcdClient {
         let Some(next) = others.filter(|m| m.answers()).max_by_key(applied) else {
             return Ok(None);
         };
-        // Only the leader itself takes this call.
+        // Only the leader accepts this request.
         let mut client = self.connect(own).await?;
-        // A change of members in these milliseconds would be dropped without a word.
+        // etcd would silently drop a membership change that arrives during the transfer.
         let change = match MemberChange::begin(&mut client, "the leader").await {
             Ok(change) => Some(change),
             Err(_) if goes => None,

@@ -1,4 +1,5 @@
-//! The way to one member of etcd: mutual TLS, and a deadline on everything.
+//! Connects to a single etcd member over mutual TLS, with a timeout on the connection and on every
+//! request.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -19,18 +20,18 @@ use tonic::transport::Endpoint;
 use super::EtcdClient;
 use crate::kube::{ClientIdentity, tls};
 
-/// The longest that one member may take to be reached, and to answer.
+/// The timeout for connecting to a member, and for each request.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// etcd's words where its database has reached its bound, and what makes room.
+/// Part of etcd's error when its database has reached its quota.
 const FULL: &str = "database space exceeded";
-const ROOM: &str = "machinectl etcd defrag, then machinectl etcd alarms disarm";
+const ROOM: &str = "run machinectl etcd defrag, then machinectl etcd alarms disarm";
 
-/// What went wrong on the way to a member, or there.
+/// The error message of a failed etcd connection or request.
 pub(super) type Failed = String;
 
 impl EtcdClient {
-    /// A connection of its own to the member at an address, which errors name.
+    /// Opens a new connection to the member at `ip`. Error messages start with the address.
     pub(super) async fn connect(&self, ip: IpAddr) -> Result<Box<Client>, Failed> {
         let connected = async {
             let tls = self.tls()?;
@@ -57,17 +58,19 @@ impl EtcdClient {
         };
         let within = tokio::time::timeout(MEMBER_TIMEOUT, Box::pin(connected)).await;
         let within = within
-            .unwrap_or_else(|_| Err(format!("no answer within {} s", MEMBER_TIMEOUT.as_secs())));
+            .unwrap_or_else(|_| Err(format!("no response within {} s", MEMBER_TIMEOUT.as_secs())));
         within.map_err(|why| format!("{ip}: {why}"))
     }
 
-    /// Whether a member with a vote answers at one of these addresses, by a quorum's word.
+    /// Whether a voter at one of these addresses completes a linearizable read, which requires
+    /// quorum.
     pub async fn answers(&self, at: &BTreeSet<IpAddr>) -> bool {
         !at.is_empty() && self.voter(at).await.is_ok()
     }
 
-    /// Who serves as this cluster's etcd at one of these addresses, with or without a quorum, as soon as one
-    /// of them is reached: only a member has a certificate that says so.
+    /// Returns the name or address of the first member of this etcd cluster that accepts a
+    /// connection, with or without quorum. The TLS handshake is enough, because only a member has a
+    /// valid certificate.
     pub async fn begun(&self, at: &BTreeSet<IpAddr>) -> Option<String> {
         let reached = at.iter().map(|ip| async move {
             let mut client = self.connect(*ip).await.ok()?;
@@ -91,7 +94,7 @@ impl EtcdClient {
         None
     }
 
-    /// Whether this machine has what members want to see.
+    /// Whether the CA certificate and this client's certificate and key exist on disk.
     pub fn may_ask(&self) -> bool {
         let there = |name: &str| self.pki.join(name).exists();
         let own = ["crt", "key"].map(|ending| format!("{}.{ending}", self.name));
@@ -101,7 +104,7 @@ impl EtcdClient {
     fn tls(&self) -> Result<Arc<rustls::ClientConfig>, Failed> {
         let read = |name: &str| {
             let path = self.pki.join(name);
-            std::fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))
+            std::fs::read_to_string(&path).map_err(|e| format!("cannot read {}: {e}", path.display()))
         };
         let identity = ClientIdentity {
             certificate: read(&format!("{}.crt", self.name))?,
@@ -113,18 +116,18 @@ impl EtcdClient {
     }
 }
 
-/// A call, and how long it may take.
+/// Runs an etcd request with [`MEMBER_TIMEOUT`].
 pub(super) async fn limited<T>(
     call: impl Future<Output = Result<T, etcd_client::Error>>,
 ) -> Result<T, etcd_client::Error> {
     let within = tokio::time::timeout(MEMBER_TIMEOUT, Box::pin(call)).await;
     within.unwrap_or_else(|_| {
-        let why = format!("no answer within {} s", MEMBER_TIMEOUT.as_secs());
+        let why = format!("no response within {} s", MEMBER_TIMEOUT.as_secs());
         Err(etcd_client::Error::Internal(why))
     })
 }
 
-/// What a member answered.
+/// Converts an etcd client error to a message, and adds a hint if the database is full.
 pub(super) fn said(error: etcd_client::Error) -> Failed {
     match error {
         etcd_client::Error::GRpcStatus(status) if status.message().contains(FULL) => {
@@ -136,13 +139,13 @@ pub(super) fn said(error: etcd_client::Error) -> Failed {
     }
 }
 
-/// The same, with where it was asked.
+/// Converts an etcd client error to a message that starts with the member's address.
 pub(super) fn at_member(ip: IpAddr, error: etcd_client::Error) -> Failed {
     format!("{ip}: {}", said(error))
 }
 
-/// Whether etcd says of a promotion that another machine has seen to it. Of a learner that has not caught up it begins
-/// with the same words, and goes on.
+/// Whether a promotion failed because the member is already a voter. This matches the end of the
+/// message, because the error for a learner that has not caught up starts with the same words.
 pub(super) fn has_vote(why: &str) -> bool {
     why.ends_with("can only promote a learner member")
 }

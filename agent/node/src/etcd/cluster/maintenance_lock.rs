@@ -1,4 +1,5 @@
-//! The turn to be away: one key of etcd, changed only by who knows what it was.
+//! The maintenance lock, which allows one machine at a time to be down. It is one etcd key that is
+//! changed only by compare-and-swap on its revision.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,13 +12,14 @@ use super::link::{limited, said};
 use super::{EtcdClient, failed};
 use crate::NodeError;
 
-/// Where it is kept: beside what the API server keeps, which begins with another word. No lease ends it,
-/// for who reboots keeps it until it is well again.
+/// The lock's etcd key, outside the API server's prefix. It has no lease, because a rebooting
+/// machine must hold the lock until it is healthy again.
 pub(super) const TURN: &str = "/machined/v1/turn";
 
 impl EtcdClient {
-    /// Takes the turn in the place of what was seen. Somebody else may be quicker: the next look says
-    /// who. Only a turn that should be this machine's already must be.
+    /// Tries to replace the observed lock, `expected`, with `maintenance_lock`. Losing to another
+    /// machine is not an error: the next reconcile pass sees the new holder. Failing to renew this
+    /// machine's own lock is an error.
     pub async fn acquire_lock(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -26,13 +28,14 @@ impl EtcdClient {
     ) -> Result<(), NodeError> {
         match self.try_lock(at, maintenance_lock, over).await {
             Ok(false) if renews(maintenance_lock, over) => {
-                Err(not_taken("it is not this machine's any more".to_owned()))
+                Err(not_taken("this machine no longer holds the lock".to_owned()))
             }
             tried => tried.map(drop),
         }
     }
 
-    /// The same, and whether it is this machine's now.
+    /// Writes the lock if it is unchanged since `expected` was observed. Returns whether this
+    /// machine now holds it.
     pub async fn try_lock(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -41,7 +44,7 @@ impl EtcdClient {
     ) -> Result<bool, NodeError> {
         let value = maintenance_lock.written().map_err(not_taken)?;
         let mut client = self.voter(at).await.map_err(not_taken)?.client;
-        // A key that is not there has revision 0.
+        // A missing key has revision 0.
         let known = over.map_or(0, |seen| seen.revision);
         let taking = Txn::new()
             .when([Compare::mod_revision(TURN, CompareOp::Equal, known)])
@@ -52,7 +55,7 @@ impl EtcdClient {
         if answer.succeeded() {
             return Ok(true);
         }
-        // Asked for before, by an agent that did not hear the answer.
+        // An earlier attempt may have succeeded without the agent receiving the response.
         Ok(answer.op_responses().iter().any(|op| match op {
             TxnOpResponse::Get(there) => match held(there.kvs()) {
                 Probe::Seen(seen) => seen.maintenance_lock == *maintenance_lock,
@@ -62,7 +65,7 @@ impl EtcdClient {
         }))
     }
 
-    /// Gives it back as it was seen. One that is another by now is left alone.
+    /// Releases the lock, unless it has changed since it was observed.
     pub async fn release_lock(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -78,7 +81,7 @@ impl EtcdClient {
     }
 }
 
-/// What is kept.
+/// Finds and parses the maintenance lock among the given etcd keys.
 pub(super) fn held(kept: &[KeyValue]) -> Probe<LockSeen> {
     let Some(kept) = kept.iter().find(|kept| kept.key() == TURN.as_bytes()) else {
         return Probe::Absent;
@@ -88,7 +91,7 @@ pub(super) fn held(kept: &[KeyValue]) -> Probe<LockSeen> {
             maintenance_lock,
             revision: kept.mod_revision(),
         }),
-        Err(why) => Probe::Unreadable(format!("{TURN} in etcd: {why}")),
+        Err(why) => Probe::Unreadable(format!("cannot parse etcd key {TURN}: {why}")),
     }
 }
 

@@ -1,20 +1,22 @@
-//! Whom a machine asks about its cluster.
+//! Chooses which etcd members a machine queries for the state of its cluster.
 
 use machine_plan::membership::Membership;
 
-/// Who is to be asked of the cluster.
+/// The etcd members that this machine queries for the state of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EtcdPeers {
-    /// This machine's own member: it has a vote, or had the first.
+    /// The local member, because it is a voter or it bootstrapped the cluster.
     Own,
-    /// Nobody: who founds a cluster has asked at the endpoint before the order was taken.
+    /// No member, because this machine is bootstrapping. The endpoint was checked before the
+    /// bootstrap request was accepted.
     Nobody,
-    /// The other members, remembered or known to the cluster's API.
+    /// The other members, as stored in the ledger or listed by the Kubernetes API.
     Others,
 }
 
 impl EtcdPeers {
-    /// `begun`: etcd has data here. `bootstrapping`: the order to bootstrap is not carried out yet.
+    /// Chooses the members to query. `has_data` means that etcd has data on this machine;
+    /// `bootstrapping` means that a bootstrap operation is still open.
     pub fn of(begun: bool, bootstrapping: bool, joined: Option<&Membership>) -> Self {
         match joined {
             None if begun => Self::Own,

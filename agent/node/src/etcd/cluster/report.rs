@@ -1,4 +1,4 @@
-//! What is heard of the cluster in one question.
+//! The result of one query for the state of the etcd cluster.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,27 @@ use machine_plan::maintenance_lock::LockSeen;
 use machine_plan::membership::{Member, MemberId};
 use machine_plan::observed::Probe;
 
-/// What a member with a vote says.
+/// The state of the etcd cluster, as reported by a voting member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MembersReport {
-    /// All members: `Absent` is that there is nobody to ask.
+    /// All members of the cluster. `Absent` means that there was no member to query.
     pub members: Probe<Vec<Member>>,
-    /// Whose turn it is.
+    /// The maintenance lock, if any machine holds it.
     pub maintenance_lock: Probe<LockSeen>,
-    /// What is known of copies of the data.
+    /// The backup record that all machines share.
     pub backup: Probe<RecordSeen>,
-    /// Whether this machine's own member says so, and answers on loopback alone.
+    /// Whether this report came from the local member and that member responds only on loopback.
     pub astray: bool,
-    /// Alarms of who is no member any more.
+    /// The alarms of members that have been removed from the cluster.
     pub alarms_left: Vec<(MemberId, String)>,
-    /// Those of members.
+    /// The alarms of current members.
     pub alarms: Vec<(MemberId, String)>,
-    /// What each member that answers says of itself.
+    /// The status of each member that responded.
     pub told: BTreeMap<MemberId, MemberStatus>,
 }
 
 impl MembersReport {
-    /// Nobody was there to ask.
+    /// The report when there is no member to query.
     pub const NOBODY: Self = Self {
         members: Probe::Absent,
         maintenance_lock: Probe::Absent,
@@ -39,7 +39,7 @@ impl MembersReport {
         told: BTreeMap::new(),
     };
 
-    /// Nothing was said.
+    /// Returns the report for a query that no voter answered.
     pub fn silence(why: &str) -> Self {
         Self {
             members: Probe::Unreadable(why.to_owned()),

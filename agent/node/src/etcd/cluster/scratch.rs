@@ -1,4 +1,4 @@
-//! An etcd that nobody else knows, asked at a socket of the file system.
+//! Reads from the temporary etcd that verifies a backup, over a Unix socket.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use tonic::transport::Endpoint;
 
 use super::link::{Failed, limited, said};
 
-/// How many keys it has at a revision, and whether one of them is this.
+/// Returns the number of keys at `revision`, and whether `key` is among them.
 pub async fn read(socket: &Path, revision: i64, key: &str) -> Result<(i64, bool), Failed> {
     let socket = socket.to_owned();
     let connector = tower::service_fn(move |_: http::Uri| {
@@ -22,7 +22,8 @@ pub async fn read(socket: &Path, revision: i64, key: &str) -> Result<(i64, bool)
         .map_err(|e| crate::error::chain(&e))?;
     let client = Client::from_channel(etcd_client::Channel::Tonic(channel), None).await;
     let mut client = client.map_err(said)?;
-    // A lease may end meanwhile, and its keys with it: what is asked for is the moment of the copy.
+    // Read at the snapshot's revision, because a lease may expire after the restore and delete its
+    // keys.
     let all = GetOptions::new()
         .with_all_keys()
         .with_count_only()

@@ -1,4 +1,4 @@
-//! Which Kubernetes Secrets could not be read any more by other keys than those of today.
+//! Finds the Kubernetes Secrets in etcd that a given set of encryption keys cannot decrypt.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,26 +16,27 @@ use machine_plan::snapshot::Encrypted;
 use super::EtcdClient;
 use super::link::{Failed, limited, said};
 
-/// What the API server writes before the name of the key.
+/// The prefix that the API server writes before the key name in an encrypted value.
 const SEALED: &[u8] = b"k8s:enc:secretbox:v1:";
 
-/// The first bytes of what is sealed.
+/// The length in bytes of the nonce that precedes the ciphertext.
 const NONCE: usize = 24;
 
-/// How many are read at once: each may have a megabyte.
+/// How many Secrets are read concurrently. Each can be up to a megabyte.
 const AT_ONCE: usize = 8;
 
-/// How many names are asked for at once.
+/// How many key names are requested per page.
 const NAMES: i64 = 5000;
 
-/// Ten thousand of them take a few seconds; machinectl waits for half a minute.
+/// The timeout for scanning all Secrets. Ten thousand take a few seconds, and `machinectl` waits
+/// for 30 seconds.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Below what the API server keeps all it has, and the argument that says otherwise.
+/// The API server's default prefix for etcd keys, which `--etcd-prefix` overrides.
 const PREFIX: &str = "/registry";
 const PREFIX_FLAG: &str = "etcd-prefix";
 
-/// What the names of all Secrets begin with in etcd.
+/// Returns the prefix of the etcd keys under which the API server stores Secrets.
 pub fn secrets_below(config: &MachineConfig) -> String {
     let mut args = config.api_server().extra_args.iter().rev();
     let prefix = args.find(|arg| arg.name == PREFIX_FLAG);
@@ -44,7 +45,7 @@ pub fn secrets_below(config: &MachineConfig) -> String {
 }
 
 impl EtcdClient {
-    /// The names of Secrets below a prefix that none of these keys opens, as `namespace/name`.
+    /// Lists the Secrets under `prefix` that none of `keys` can decrypt, as `namespace/name`.
     pub async fn secrets_unread_by(
         &self,
         keys: &EncryptionKeys,
@@ -61,7 +62,7 @@ impl EtcdClient {
                     let found = limited(client.get(name.clone(), None))
                         .await
                         .map_err(said)?;
-                    // One that is gone by now is not missed.
+                    // Ignore a Secret that was deleted after it was listed.
                     let lost = found
                         .kvs()
                         .first()
@@ -81,11 +82,12 @@ impl EtcdClient {
             Ok(lost.iter().map(short).collect())
         };
         let within = tokio::time::timeout(SCAN_TIMEOUT, all).await;
-        within.unwrap_or_else(|_| Err(format!("not done within {} s", SCAN_TIMEOUT.as_secs())))
+        within.unwrap_or_else(|_| Err(format!("the scan of Secrets in etcd did not finish within {} s", SCAN_TIMEOUT.as_secs())))
     }
 }
 
-/// Those of old data that an API server with these keys could not read. It looks at the key's name before it tries the key.
+/// Returns the Secrets from an etcd database file that an API server with `keys` could not read.
+/// The API server matches the key name before it tries to decrypt.
 pub fn unread_of<'a>(data: &'a [Encrypted], keys: &EncryptionKeys) -> Vec<&'a Encrypted> {
     let keys: Vec<_> = keys.all().filter_map(|key| opener(key.expose())).collect();
     let read =
@@ -95,7 +97,7 @@ pub fn unread_of<'a>(data: &'a [Encrypted], keys: &EncryptionKeys) -> Vec<&'a En
 
 async fn names(client: &mut Client, prefix: &str) -> Result<Vec<Vec<u8>>, Failed> {
     let mut names: Vec<Vec<u8>> = Vec::new();
-    // Behind all that begin with the prefix, which ends in a slash.
+    // The range ends just after the prefix: `0` is the byte after `/`.
     let end = format!("{}0", prefix.trim_end_matches('/'));
     loop {
         let from = match names.last() {
@@ -119,7 +121,7 @@ fn opener(key: &str) -> Option<XSalsa20Poly1305> {
     XSalsa20Poly1305::new_from_slice(&key).ok()
 }
 
-/// What is not sealed is read as it is.
+/// Whether one of `keys` decrypts the value. An unencrypted value is always readable.
 fn opens(value: &[u8], keys: &[XSalsa20Poly1305]) -> bool {
     let Some(named) = value.strip_prefix(SEALED) else {
         return true;

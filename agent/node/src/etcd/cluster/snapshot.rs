@@ -1,4 +1,4 @@
-//! A copy of all that etcd keeps.
+//! Streams a snapshot of the etcd database from a voting member.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,7 +12,8 @@ use super::link::{at_member, limited};
 use super::{EtcdClient, address};
 
 impl EtcdClient {
-    /// All of the data: parts of the file, and how much is still to come.
+    /// Streams a snapshot from a voter. Each item is a chunk of the file and the number of bytes
+    /// that remain.
     pub async fn snapshot(
         &self,
         at: &BTreeSet<IpAddr>,
@@ -20,15 +21,15 @@ impl EtcdClient {
     ) -> Result<BoxStream<'static, Result<(Vec<u8>, u64), String>>, String> {
         let members = match self.members(at).await {
             Probe::Seen(members) => members,
-            Probe::Unreadable(why) => return Err(format!("no member of etcd answers: {why}")),
-            Probe::Absent => return Err("no member of etcd is known".to_owned()),
+            Probe::Unreadable(why) => return Err(format!("no etcd member responds: {why}")),
+            Probe::Absent => return Err("no etcd member is known".to_owned()),
         };
         let chosen = to_copy(&members, own_url);
-        let ip = chosen.and_then(address).ok_or("no voter of etcd answers")?;
+        let ip = chosen.and_then(address).ok_or("no voting etcd member responds")?;
         let mut client = self.connect(ip).await?;
         let stream = limited(client.snapshot()).await;
         let stream = stream.map_err(|e| at_member(ip, e))?;
-        // The client goes along: its connection ends with it.
+        // The stream owns the client, because dropping the client closes the connection.
         Ok(futures_util::stream::try_unfold(
             (client, stream),
             move |(client, mut stream)| async move {

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::kube::{Error, KubeClient, List, escaped};
 
-/// The taint of a cordoned node.
+/// The taint that Kubernetes puts on a cordoned node.
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 
 /// Kubernetes' default for `terminationGracePeriodSeconds`.
@@ -115,7 +115,7 @@ impl DrainPod {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    /// The API paths of the pod's PersistentVolumeClaims.
+    /// Returns the API paths of the pod's PersistentVolumeClaims.
     pub(super) fn claim_paths(&self) -> Vec<String> {
         let claim_name =
             |volume: &Volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {

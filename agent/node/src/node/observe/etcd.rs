@@ -1,4 +1,4 @@
-//! A look at etcd.
+//! Observes etcd for a reconcile pass.
 
 use machine_plan::backup::BackupsSeen;
 use machine_plan::observed::{EtcdSeen, Probe, SlowWrites};
@@ -9,7 +9,7 @@ use crate::node::membership;
 use crate::probe::{PROBE, if_so, silent};
 use crate::{etcd, files};
 
-/// Of members, here and elsewhere.
+/// The results of querying the local and the remote etcd members.
 pub(super) struct Answers {
     health: Probe<()>,
     report: MembersReport,
@@ -65,8 +65,8 @@ impl Answers {
             None => BackupsSeen::default(),
         };
         EtcdSeen {
-            // After the members were listed: a member that began meanwhile is listed under its name, and
-            // must not look as if its data were gone.
+            // Check for data after listing the members. Otherwise a member that started in between
+            // would be listed by name but appear to have lost its data.
             data: files::has_etcd_member(),
             health: self.health,
             listens: self.listens,

@@ -1,4 +1,4 @@
-//! A look at the machine itself.
+//! Observes the host for a reconcile pass: units, routes, files, certificates and disk space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::storage::{disk_space, volumes};
 use crate::upgrade::trial;
 use crate::{boot, facts, files};
 
-/// Of systemd and the kernel.
+/// The results of querying systemd and the kernel.
 pub(super) struct Answers {
     units: BTreeMap<String, Probe<UnitSeen>>,
     routes: Probe<Vec<Route>>,

@@ -1,4 +1,4 @@
-//! A look at Kubernetes.
+//! Observes Kubernetes for a reconcile pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::network::proxy;
 use crate::paths::{note, unit_note};
 use crate::probe::if_so;
 
-/// Of API servers.
+/// The results of querying the API servers.
 pub(super) struct Answers {
     certificate: Probe<()>,
     api_server: Probe<()>,
@@ -40,7 +40,7 @@ pub(super) async fn ask(look: &Look<'_>) -> Answers {
         if_so(role.is_control_plane(), machine.own_api(entry)),
         endpoint(look, &certificate),
         Box::pin(minors(look)),
-        // What is no node has nobody to ask about nodes.
+        // A machine without a Node has no API server to query about Nodes.
         if_so(role.has_node(), machine.own_node(entry, name)),
         if_so(role.has_node(), machine.other_nodes(entry, name)),
     );
@@ -56,7 +56,8 @@ pub(super) async fn ask(look: &Look<'_>) -> Answers {
     }
 }
 
-/// Asked only by a machine that has no other way to know of its cluster.
+/// Probes the cluster's endpoint, but only if this machine has no other way to know that its
+/// cluster exists.
 async fn endpoint(look: &Look<'_>, certificate: &Probe<()>) -> Probe<()> {
     let (bundle, role) = (&look.entry.bundle, look.desired.role);
     let asks = match role {
@@ -75,8 +76,9 @@ async fn endpoint(look: &Look<'_>, certificate: &Probe<()>) -> Probe<()> {
     Probe::Seen(())
 }
 
-/// Of the cluster's API server, and of the local one. Asked only right before a program is started that has to go with the first, and while
-/// the second has a new one.
+/// Returns the minor versions of the cluster's API server and of the local one. The first is
+/// queried only just before starting a component that must be compatible with it, and the second
+/// only while the local server is trying a new version.
 async fn minors(look: &Look<'_>) -> (Option<u16>, Option<u16>) {
     let (desired, pins) = (look.desired, look.node.ledger.pins());
     let starts = match &desired.api_server {
@@ -110,7 +112,8 @@ impl Answers {
             Role::Worker => self.certificate.seen().is_some(),
             Role::Etcd => false,
         };
-        // Asked only where it is about to be restarted: what it reads is no news at every look.
+        // Check this only when kubelet is about to be restarted, to avoid reading the same files in
+        // every pass.
         let kubelet_gives_anew = desired.kubelet.as_ref().is_some_and(|unit| {
             let seen = host.units.get(unit.name);
             let inputs = seen.and_then(|seen| seen.seen()?.inputs.as_ref());

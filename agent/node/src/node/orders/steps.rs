@@ -1,4 +1,5 @@
-//! The effects of an order. What goes wrong with a courtesy to the cluster is an event, and holds no machine up.
+//! Executes the steps of a machine operation. If a step that only eases the shutdown for the
+//! cluster fails, the failure is reported as an event and the operation continues.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::provision::reset;
 use crate::upgrade::release;
 use crate::{Node, NodeError, facts, files};
 
-/// Between two looks at whether kubelet runs.
+/// The interval between checks whether kubelet is still running.
 const KUBELET_LOOKS: Duration = Duration::from_secs(1);
 
 /// How long a dry run waits for the API server.
@@ -85,7 +86,7 @@ impl Node {
             drain::preview(&client, config.hostname().as_str(), max_grace).await
         };
         let result = tokio::time::timeout(PREVIEW_TIMEOUT, preview).await;
-        result.unwrap_or_else(|_| Err("the API server did not answer".to_owned()))
+        result.unwrap_or_else(|_| Err("the API server did not respond".to_owned()))
     }
 
     pub(crate) async fn stop_pods(
@@ -127,7 +128,8 @@ impl Node {
         self.orders.step(id, |open| open.retire = pods)
     }
 
-    /// The last step, and a forced order's only one. Where it fails the order ends.
+    /// Reboots or powers off the machine. This is an operation's last step, and a forced
+    /// operation's only one. If it fails, the operation ends.
     pub async fn go_down(&self, entry: &Entry, id: &str) -> Result<(), NodeError> {
         let _gate = self.orders.gate.lock().await;
         let Some(order) = self.revocable(id)? else {
@@ -137,19 +139,20 @@ impl Node {
             tokio::time::sleep_until((given + ANSWER_FIRST).into()).await;
         }
         let config = &entry.bundle.config;
-        // A leader that only goes silent costs the others an election.
+        // Transfer etcd leadership first, because a leader that just disappears forces an election.
         if config.has_etcd_member() {
             let own = facts::look(config).node_ip;
             match self.etcd.forfeit(own, &etcd_peer_url(own), true).await {
                 Ok(None) => {}
-                Ok(Some(next)) => (self.orders.tell)("etcd", format!("{next} leads now")),
+                Ok(Some(next)) => (self.orders.tell)("etcd", format!("transferred etcd leadership to {next}")),
                 Err(why) => {
-                    (self.orders.tell)("etcd", format!("this machine may lead still: {why}"))
+                    (self.orders.tell)("etcd", format!("cannot transfer etcd leadership, so this machine may still be the leader: {why}"))
                 }
             }
         }
         let goes = async {
-            // Right before it goes: until now any start was as the last one.
+            // Prepare the next boot only now, so that any earlier reboot starts the system
+            // unchanged.
             self.next_start(&order, "start").await?;
             self.tried("virtual IP", virtual_ip::release(config).await);
             if order.verb.leaves() && config.role().has_node() {
@@ -167,15 +170,16 @@ impl Node {
         Err(NodeError::Order(why))
     }
 
-    /// The machine stays. The next look brings its pods back, uncordons its node and releases the lock.
+    /// Cancels an operation, so that the machine keeps running. The next reconcile pass restores
+    /// its pods, uncordons its node and releases the maintenance lock.
     pub async fn call_off(&self, id: &str, why: &str) -> Result<(), NodeError> {
         let _gate = self.orders.gate.lock().await;
         let late = || {
             NodeError::Order(format!(
-                "it is too late to call {id} off: the machine goes down"
+                "it is too late to cancel {id}: the machine is already shutting down"
             ))
         };
-        self.end(&self.revocable(id)?.ok_or_else(late)?, "called off", why)
+        self.end(&self.revocable(id)?.ok_or_else(late)?, "canceled", why)
             .await
     }
 
@@ -184,7 +188,8 @@ impl Node {
             .step(id, |open| (!open.committed).then(|| open.order.clone()))
     }
 
-    /// The record goes last: an agent that ends before finds the order, and not what was done for it alone.
+    /// Undoes an operation's preparations and then removes its record. If the agent stops in
+    /// between, it still finds the operation and not only its side effects.
     async fn end(
         &self,
         order: &MachineOrder,
@@ -198,12 +203,13 @@ impl Node {
         (self.orders.tell)(word, operation_ended(word, outcome, reason));
         stays.map_err(|why| {
             NodeError::Order(format!(
-                "the next start may be that of the {word} all the same: {why}"
+                "cannot revert the boot preparation, so the next boot may still carry out the {word}: {why}"
             ))
         })
     }
 
-    /// Has a unit that may write to disks prepare what the next start does, or take that back.
+    /// Runs the privileged unit that prepares the next boot for the operation (`start`) or reverts
+    /// that preparation (`stay`).
     async fn next_start(&self, order: &MachineOrder, work: &str) -> Result<(), String> {
         let unit = match &order.verb {
             MachineVerb::Reboot | MachineVerb::Shutdown => return Ok(()),

@@ -1,4 +1,4 @@
-//! The virtual IP is given up before anything stops that serves behind it.
+//! Releases the virtual IP before any service behind it stops.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,30 +13,32 @@ use crate::files;
 use crate::network::interfaces;
 use crate::paths::LEAVING;
 
-/// The longest that keepalived may take to let the virtual IP go, and how often that is looked at.
+/// How long to wait for keepalived to release the virtual IP.
 const RELEASE: Duration = Duration::from_secs(10);
 const LOOKS: Duration = Duration::from_millis(50);
 
-/// For how long nobody new is let in before the address goes: what came on a connection of its own is
-/// answered by then. Connections that are kept break when the address moves, whatever is done.
-/// Who comes meanwhile is not refused, and asks again a second after its first try (TCP's first
-/// retransmission): by then another machine holds the address.
+/// How long new connections are dropped before the virtual IP moves, so that requests on
+/// short-lived connections can finish. Persistent connections break regardless. A dropped client is
+/// not refused: TCP retransmits after one second, and by then another machine has the address.
 const HOLD: Duration = Duration::from_millis(500);
 
-/// When whoever is new is let in again, should the address stay after all.
+/// The nftables timeout after which new connections are accepted again, in case the virtual IP does
+/// not move.
 const HELD: &str = "3s";
 
-/// The longest that nftables may take.
+/// The timeout for the `nft` command.
 const NFT: Duration = Duration::from_secs(2);
 
-/// It is another's then, with this API server still there for those who came by it.
+/// Hands the virtual IP to another machine, while the local API server keeps running for the
+/// clients that used it.
 pub(super) async fn release(config: &MachineConfig) -> Result<(), String> {
     let Some(wish) = config.virtual_ip() else {
         return Ok(());
     };
     let held = || interfaces::holds_virtual_ip(config);
-    // A connection does not follow the address: a request in the middle would be lost with it. Where
-    // nobody can be held off, a machine without the rules, it goes as it is.
+    // Connections do not follow the address, so a request in flight would be lost. If new
+    // connections cannot be blocked, as on a machine without the firewall rules, the address is
+    // released anyway.
     let mut kept_off = held();
     for address in config.virtual_ips().filter(|_| held()) {
         kept_off &= hold(address).await.is_ok();
@@ -51,10 +53,10 @@ pub(super) async fn release(config: &MachineConfig) -> Result<(), String> {
         }
     };
     let gone = tokio::time::timeout(RELEASE, gone).await;
-    gone.map_err(|_| format!("this machine holds {} still", wish.address))
+    gone.map_err(|_| format!("this machine still holds the virtual IP {}", wish.address))
 }
 
-/// Has the firewall let nobody new in at this address, for a while that ends by itself.
+/// Makes the firewall drop new connections to this address until the entry expires.
 async fn hold(address: IpAddr) -> Result<(), ()> {
     let element = format!("{{ {address} timeout {HELD} }}");
     let set = leaving_set(address.is_ipv4());
