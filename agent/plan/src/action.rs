@@ -1,4 +1,5 @@
-//! The whole vocabulary of effects. Executing one that is already so succeeds.
+//! Defines every action that a plan can contain. Actions are idempotent: an action whose result
+//! already holds succeeds.
 
 mod words;
 
@@ -16,318 +17,325 @@ use crate::observed::{Retire, Route};
 use crate::order::RecoverySource;
 use crate::render::{Kept, Leaf, LeftOut, NodeChange};
 
-/// One effect on the machine or its cluster.
+/// A single change to the machine or its cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
 pub enum Action {
-    /// Replace a file as a whole, durably.
+    /// Replaces a file atomically and durably.
     WriteFile {
-        /// Path, mode and content; secret content is redacted when shown.
+        /// The file's path, mode and content. Secret content is redacted when displayed.
         file: RenderedFile,
     },
-    /// Remove a file that is not wanted, or not now.
+    /// Removes a file that must not exist, at least for now.
     RemoveFile {
-        /// Absolute path.
+        /// The absolute path of the file.
         path: String,
     },
-    /// Set the kernel's hostname.
+    /// Sets the kernel's hostname.
     SetHostname {
-        /// The name.
         name: String,
     },
-    /// Take away an interface that the machine made, and that is to be no more, or another.
+    /// Deletes a network interface that the agent created, and that is no longer configured or must
+    /// be recreated.
     RemoveLink {
-        /// The kernel's name of it.
+        /// The kernel's name for the interface.
         name: String,
     },
-    /// Make a key and have its certificate signed.
+    /// Generates a private key and obtains a signed leaf certificate for it.
     IssueLeaf {
-        /// What and where to.
+        /// The certificate to issue, and the paths to write it to.
         leaf: Box<Leaf>,
-        /// Why a new one is needed.
+        /// The reason why a new certificate is needed.
         why: String,
     },
-    /// Have systemd read its unit files again.
+    /// Makes systemd reload its unit files.
     ReloadManager,
-    /// Start a unit, or restart it with new inputs, and follow the job.
+    /// Starts a unit, or restarts it with new inputs, and waits for the systemd job.
     RestartUnit {
-        /// Full name, such as "kubelet.service".
+        /// The full unit name, such as "kubelet.service".
         unit: String,
-        /// Digest of what the unit reads; noted once the job is done.
+        /// The digest of the unit's inputs, recorded once the systemd job is done.
         inputs: String,
     },
-    /// Have a running unit read its configuration again.
+    /// Makes a running unit reload its configuration.
     ReloadUnit {
-        /// Full name.
+        /// The full unit name, including the suffix.
         unit: String,
-        /// Digest of what the unit reads.
+        /// The digest of the inputs that the unit reads.
         inputs: String,
     },
-    /// Clear a unit's failed state and start it.
+    /// Clears a unit's failed state and starts the unit.
     StartUnit {
-        /// Full name.
+        /// The full unit name, including the suffix.
         unit: String,
-        /// Digest of what the unit reads.
+        /// The digest of the inputs that the unit reads.
         inputs: String,
     },
-    /// Stop a unit that an earlier document wanted.
+    /// Stops a unit that only an earlier config required.
     StopUnit {
-        /// Full name.
+        /// The full unit name, including the suffix.
         unit: String,
     },
-    /// Keep where control planes are, for a boot in which none can be asked.
+    /// Stores the control plane addresses, for use in a later boot when no control plane is
+    /// reachable.
     KeepControlPlanes {
-        /// Their nodes' own addresses, sorted.
+        /// The node IPs of the control planes, sorted.
         addresses: Vec<IpAddr>,
     },
-    /// Server-side apply, in order; then what is not wanted goes, where it is still ours.
+    /// Applies Kubernetes objects in order with server-side apply, then deletes unwanted objects
+    /// that the agent still owns.
     ApplyObjects {
-        /// Whole objects.
+        /// The complete objects to apply.
         #[serde(serialize_with = "names_only")]
         objects: Vec<Value>,
-        /// Which of them are the cluster's own once they were applied.
+        /// The objects that belong to the cluster after their first apply, by name.
         #[serde(skip)]
         kept: BTreeMap<String, Kept>,
-        /// By kind and name.
+        /// The objects to delete, identified by kind and name.
         #[serde(serialize_with = "names_only")]
         unwanted: Vec<Value>,
-        /// What an earlier config of this machine brought.
+        /// The objects that only an earlier config of this machine contained.
         #[serde(skip)]
         left_out: Vec<LeftOut>,
-        /// Noted once all are applied.
+        /// The digest to record once all objects are applied.
         digest: String,
     },
-    /// Set labels, annotations and taints of a node, and take away those of an earlier config.
+    /// Sets a node's labels, annotations and taints, and removes any that only an earlier config
+    /// set.
     MarkNode {
-        /// The node's name.
+        /// The name of the Kubernetes node.
         name: String,
-        /// What is to be another.
+        /// The labels, annotations and taints to change.
         #[serde(flatten)]
         change: NodeChange,
     },
-    /// Take a taint off this machine's node, whatever its effect.
+    /// Removes a taint from this machine's node, regardless of the taint's effect.
     UntaintNode {
-        /// The node's name.
+        /// The name of the Kubernetes node.
         name: String,
-        /// The taint's.
+        /// The key of the taint to remove.
         key: String,
     },
-    /// Give a node its pod subnets before the cluster has a controller manager that does.
+    /// Assigns pod CIDRs to a node while the cluster has no controller manager to do so.
     AssignPodCidrs {
-        /// The node's name.
+        /// The name of the Kubernetes node.
         name: String,
-        /// One per family; the lowest that nobody has, as the controller manager would choose.
+        /// The lowest unassigned subnet of each IP family, as the controller manager would choose.
         cidrs: Vec<IpNet>,
     },
-    /// Change the kernel's routes to other nodes' pods.
+    /// Updates the kernel's routes to the pods of other nodes.
     SetRoutes {
-        /// To make, or to point elsewhere.
+        /// The routes to create or replace.
         add: Vec<Route>,
-        /// To take away.
+        /// The routes to delete.
         remove: Vec<Route>,
     },
-    /// Have pods leave this machine's node, as far as they can within a minute, and no new ones come.
+    /// Cordons this machine's node and evicts as many pods as possible within one minute.
     DrainNode {
-        /// The node's name.
+        /// The name of the Kubernetes node.
         name: String,
     },
-    /// Let pods be scheduled to this machine's node again.
+    /// Makes this machine's node schedulable again.
     UncordonNode {
-        /// The node's name.
+        /// The name of the Kubernetes node.
         name: String,
     },
-    /// Approve a kubelet's request for the certificate that it serves with.
+    /// Approves the certificate signing request (CSR) for a kubelet's serving certificate.
     ApproveServing {
-        /// The request's name.
+        /// The name of the CSR.
         name: String,
-        /// Which of that name: never a later one.
+        /// The UID of the CSR, so that a later CSR with the same name is never approved by mistake.
         uid: String,
-        /// Whose it is.
+        /// The node whose kubelet made the request.
         node: String,
     },
-    /// Say once why such requests are left alone.
+    /// Reports once why kubelet serving CSRs are not being approved.
     TellServing {
-        /// The name of one of them.
+        /// The name of one of the affected CSRs.
         name: String,
-        /// Who made it, as it is shown.
+        /// The requester, formatted for display.
         whom: String,
-        /// Why.
+        /// The reason why the CSRs are not approved.
         why: String,
     },
-    /// Have this machine added to etcd's cluster as a learner, and keep the membership.
+    /// Adds this machine to the etcd cluster as a learner, and stores the membership.
     JoinEtcd {
-        /// The member's name.
+        /// The name of the new etcd member.
         name: String,
-        /// Where its peers will reach it.
+        /// The URL at which other etcd members will reach this member.
         peer_url: String,
     },
-    /// Keep what is known of this machine's membership.
+    /// Stores this machine's etcd membership in the ledger.
     KeepMembership {
-        /// The record.
+        /// The membership record to store.
         membership: Membership,
     },
-    /// Give a learner that has caught up its vote.
+    /// Promotes an etcd learner that has caught up to a voting member.
     PromoteMember {
-        /// Which.
         id: MemberId,
-        /// Its name.
+        /// The name of the etcd member.
         name: String,
     },
-    /// Tell etcd's cluster where a member with a vote is reached from now on.
+    /// Updates the peer URL of a voting etcd member.
     UpdateMember {
-        /// Which.
         id: MemberId,
-        /// Its name.
+        /// The name of the etcd member.
         name: String,
-        /// Where its peers will reach it.
+        /// The new URL at which other etcd members will reach this member.
         peer_url: String,
     },
-    /// Take a member out of etcd's cluster.
+    /// Removes a member from the etcd cluster.
     RemoveMember {
-        /// Which.
         id: MemberId,
-        /// Its name, or where it was expected.
+        /// The name of the etcd member, or its expected address if it has no name.
         name: String,
-        /// Why.
+        /// The reason for the removal.
         why: String,
     },
-    /// Take the turn to be away, or make it last from now on.
+    /// Acquires the maintenance lock, or renews it if this machine already holds it.
     #[serde(rename = "take-turn")]
     AcquireLock {
-        /// Whose, and for what.
+        /// The lock record to write, with the holder and the purpose.
         #[serde(rename = "turn")]
         maintenance_lock: MaintenanceLock,
-        /// What was seen in its place: this machine's own, or one of who is no member any more.
+        /// The existing lock to replace: either this machine's own, or a lock whose holder is no
+        /// longer an etcd member.
         over: Option<LockSeen>,
     },
-    /// Give this machine's turn back.
+    /// Releases the maintenance lock that this machine holds.
     #[serde(rename = "give-turn")]
     ReleaseLock {
-        /// As it was seen: never a later one.
+        /// The lock as observed. Its revision ensures that a later lock is never released by
+        /// mistake.
         seen: LockSeen,
     },
-    /// Take back an alarm whose cause is gone, or its member.
+    /// Disarms an etcd alarm whose cause or member no longer exists.
     DisarmAlarm {
-        /// Whose it was.
+        /// The etcd member that raised the alarm.
         id: MemberId,
-        /// Its kind, such as "NOSPACE".
+        /// The alarm type, such as "NOSPACE".
         alarm: String,
-        /// Why it may.
+        /// The reason why the alarm can be disarmed.
         why: &'static str,
     },
-    /// Have a member give back what its database does not use: it serves nothing meanwhile. One that is this
-    /// machine's and leads hands over before.
+    /// Defragments an etcd member's database. The member serves no requests meanwhile, so if it is
+    /// this machine's member and the leader, it transfers leadership first.
     DefragmentEtcd {
-        /// Which.
         id: MemberId,
-        /// Its name.
+        /// The name of the etcd member.
         name: String,
-        /// Its machine's address.
+        /// The address of the machine that runs the etcd member.
         ip: IpAddr,
-        /// Whether etcd takes no writes for want of room: then it forgets its history first.
+        /// Whether etcd rejects writes because it is out of space. If so, its history is compacted
+        /// first.
         full: bool,
     },
-    /// Have a program take a copy of etcd's data and prove it, or another send those that there are. Nobody waits for them.
+    /// Starts a helper that takes and verifies an etcd backup, or a helper that uploads existing
+    /// backups. The action does not wait for the helper.
     BackUpEtcd {
-        /// Which member is this machine's.
+        /// The ID of this machine's etcd member.
         id: MemberId,
-        /// Whether one is taken, and not sent.
+        /// `true` to take a backup, `false` to upload existing backups.
         take: bool,
-        /// The revision of what all machines know of copies, as it was seen: 0 where there is nothing, none where it is
-        /// not understood.
+        /// The observed etcd revision of the shared backup record: 0 if the record does not exist,
+        /// `None` if it is unreadable.
         over: Option<i64>,
     },
-    /// Have this machine's member, which leads, hand over to another with a vote.
+    /// Transfers etcd leadership from this machine's member to another voting member.
     ForfeitLeadership {
-        /// Which.
         id: MemberId,
-        /// Its name.
+        /// The name of the etcd member.
         name: String,
-        /// Why.
+        /// The reason for the leadership transfer.
         why: &'static str,
     },
-    /// Have this machine's member hand over and leave its cluster.
+    /// Removes this machine's member from the etcd cluster, after transferring leadership if
+    /// necessary.
     LeaveEtcd {
-        /// Which.
         id: MemberId,
-        /// Its name.
+        /// The name of the etcd member.
         name: String,
     },
-    /// Make data of a new cluster, with this machine as its only member, beside what is there.
+    /// Restores etcd data into a separate directory, as a new cluster whose only member is this
+    /// machine.
     RestoreEtcd {
-        /// By which order; the new cluster's token.
+        /// The ID of the recovery operation. It is also used as the new cluster's token.
         order: String,
-        /// Of what.
+        /// The data to restore from.
         from: RecoverySource,
-        /// The member's name.
+        /// The name of the restored etcd member.
         name: String,
-        /// Where its peers will reach it.
+        /// The URL at which other etcd members will reach this member.
         peer_url: String,
     },
-    /// Put what was made in the place of etcd's data, which is kept aside, and forget the membership.
+    /// Replaces etcd's data with the restored data, and deletes the stored membership. The old data
+    /// is kept under another name.
     PlaceEtcd {
-        /// By which order.
+        /// The ID of the operation that this action is part of.
         order: String,
     },
-    /// Forget the membership and keep etcd's data aside.
+    /// Deletes the stored membership and moves etcd's data aside.
     SetEtcdAside {
-        /// By which order.
+        /// The ID of the operation that this action is part of.
         order: String,
     },
-    /// Note in the ledger that an order about etcd was carried out.
+    /// Marks an etcd operation as completed in the ledger.
     FinishEtcdOrder {
-        /// Which.
+        /// The ID of the completed operation.
         order: String,
     },
-    /// Note in the ledger that the ordered cluster exists.
+    /// Marks the bootstrap operation as completed in the ledger, because the cluster now exists.
     FinishBootstrap,
-    /// Let another control plane take the virtual IP.
+    /// Releases the virtual IP so that another control plane can take it over.
     ReleaseVirtualIp {
-        /// By which order.
+        /// The ID of the operation that this action is part of.
         order: String,
     },
-    /// Cordon this machine's node, and ask each pod on it once to leave.
+    /// Cordons this machine's node and makes one eviction attempt for each pod on it.
     EvictPods {
-        /// By which order.
+        /// The ID of the operation that this action is part of.
         order: String,
-        /// How many the last pass has found.
+        /// The number of pods that remained in the previous eviction pass.
         left: Option<usize>,
-        /// The refusals in that pass.
+        /// The reasons why evictions were refused in the previous pass.
         held: Vec<String>,
-        /// The volumes that were still attached.
+        /// The volumes that were still attached in the previous pass.
         volumes: Vec<String>,
     },
-    /// Take static pods away and wait for their end.
+    /// Removes static pod manifests and waits for the pods to stop.
     StopPods {
-        /// By which order.
+        /// The ID of the operation that this action is part of.
         order: String,
-        /// Which.
+        /// The group of static pods to stop.
         pods: Retire,
-        /// Their manifests' paths.
+        /// The paths of the static pod manifests to remove.
         manifests: Vec<String>,
     },
-    /// Hand etcd's leadership over, prepare the next start, and have systemd stop the machine.
+    /// Transfers etcd leadership, prepares the next boot, and asks systemd to reboot or power off
+    /// the machine.
     GoDown {
-        /// By which order.
+        /// The ID of the operation that this action is part of.
         order: String,
     },
-    /// Forget an order, and take back what was done for it.
+    /// Cancels an operation and reverts the changes that were made for it.
     CallOff {
-        /// Which.
+        /// The ID of the operation to cancel.
         order: String,
-        /// Why.
+        /// The reason for the cancellation.
         why: String,
     },
 }
 
 impl Action {
-    /// Whether it is done at every look while something is waited for: neither news, nor a reason to look again at once.
+    /// Whether the action is repeated in every reconcile pass while the stage waits. Such an action
+    /// is not reported as an event and does not trigger an immediate further pass.
     pub const fn repeats(&self) -> bool {
         matches!(self, Self::EvictPods { .. })
     }
 }
 
-/// "Kind namespace/name" of an object.
+/// Formats a Kubernetes object's identity as "Kind namespace/name", or "Kind name" if it has no
+/// namespace.
 pub fn object_name(object: &Value) -> String {
     let text = |pointer| {
         object
@@ -341,7 +349,8 @@ pub fn object_name(object: &Value) -> String {
     }
 }
 
-// Objects may hold a token: their names are enough to read a plan.
+// Objects may contain a token, so only their names are serialized. The names are enough to
+// understand a plan.
 fn names_only<S: serde::Serializer>(objects: &[Value], out: S) -> Result<S::Ok, S::Error> {
     out.collect_seq(objects.iter().map(object_name))
 }

@@ -1,4 +1,4 @@
-//! Which of a machine's addresses is the node's.
+//! Chooses the node IPs from a machine's addresses.
 
 use std::net::IpAddr;
 
@@ -6,9 +6,10 @@ use machine_config::MachineConfig;
 
 use crate::facts::HostFacts;
 
-/// `machine.kubelet.nodeIP` if the machine has it; else the first address in
-/// `machine.nodeAddress.subnets`, in the subnets' order; without subnets the
-/// first address of the pod network's family. `None`: not there (yet).
+/// Returns the node's primary IP: `machine.kubelet.nodeIP` if it is set; otherwise the first
+/// address within `machine.nodeAddress.subnets`, in subnet order; and without subnets, the first
+/// address of the pod network's IP family. Returns `None` if the machine does not have such an
+/// address yet.
 #[must_use]
 pub fn choose_node_ip(config: &MachineConfig, addresses: &[IpAddr]) -> Option<IpAddr> {
     if let Some(fixed) = config.kubelet().node_ip {
@@ -26,8 +27,9 @@ pub fn choose_node_ip(config: &MachineConfig, addresses: &[IpAddr]) -> Option<Ip
     subnets.iter().find_map(within)
 }
 
-/// The node's address of the family that its first one is not of, for dual stack: chosen as the first is,
-/// and rather on the same link, so that both lead the same way.
+/// Returns the node's address in the other IP family, for dual stack. The configured subnets
+/// decide, as for the primary IP. Without them, an address on the primary IP's link is preferred,
+/// so that both families use the same path.
 #[must_use]
 pub fn choose_second_ip(config: &MachineConfig, facts: &HostFacts) -> Option<IpAddr> {
     let other = |ip: &IpAddr| ip.is_ipv4() != facts.node_ip.is_ipv4();
@@ -43,7 +45,8 @@ pub fn choose_second_ip(config: &MachineConfig, facts: &HostFacts) -> Option<IpA
     beside.or_else(|| usable().next())
 }
 
-/// Link-local addresses need a zone, which neither the kubelet nor a peer can carry.
+/// Whether the address is link-local or loopback. Link-local addresses need a zone ID, which
+/// neither the kubelet nor a peer can use.
 fn is_link_local(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_loopback(),

@@ -4,7 +4,7 @@
 
 use crate::rollout::Phase;
 
-/// The result of a stage in one reconcile pass, from the best to the worst.
+/// The result of a stage in one reconcile pass. The variants are ordered from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StageVerdict {
     /// There is nothing to do.
@@ -41,7 +41,7 @@ macro_rules! api_names {
                 }
             }
 
-            /// The state with this name.
+            /// Returns the state with this API name, or `None` if the name is unknown.
             pub fn parse(name: &str) -> Option<Self> {
                 match name {
                     $($name => Some(Self::$variant),)+

@@ -1,5 +1,5 @@
-//! Copies of etcd's data that machines take by themselves: whose turn the next one is, when, what they are called, and
-//! which of them go.
+//! Schedules automatic etcd backups: which machine takes the next backup and when, how backups are
+//! named, and which are pruned.
 
 mod store;
 
@@ -14,93 +14,97 @@ use crate::render::rfc3339;
 
 pub use store::{Progress, Sending, Store, time_for};
 
-/// The longest that taking one may last: then its unit ends it.
+/// The maximum time for taking a backup. After this time, systemd stops the backup unit.
 pub const LONGEST: Duration = Duration::from_secs(3600);
 
-/// How much later than the one before each further machine begins: only where that one has not.
+/// The extra delay for each position in the order of machines. A machine takes a backup only if no
+/// machine ahead of it has started one.
 const TAKES_OVER: Duration = Duration::from_secs(600);
 
-/// After how long one that failed is tried again, or sent again,
+/// The delay before a failed backup or upload is retried.
 const RETRY: Duration = Duration::from_secs(900);
 
-/// and one of a cluster that has not begun yet.
+/// The delay before a backup is retried if the cluster has not started yet. Also the delay before
+/// the first upload of a boot.
 const BEGINS: Duration = Duration::from_secs(60);
 
-/// What clocks of machines may differ by.
+/// The tolerated clock difference between machines, in seconds.
 const SKEW: i64 = 300;
 
-/// What all machines know of the copies: one key of etcd.
+/// The backup state that all machines share, stored in one etcd key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
-    /// Format of this record: 1.
+    /// The format version of this record, currently 1.
     pub version: u32,
-    /// The last one that was proven.
+    /// The most recent verified backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<LastBackup>,
-    /// Who takes one.
+    /// The backup that is in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taking: Option<Taking>,
 }
 
-/// A proven one.
+/// The name and time of the most recent verified etcd backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// What it is called.
+    /// The backup's name, which contains its timestamp and the machine's name.
     pub name: String,
-    /// When it was taken, in Unix seconds.
+    /// When the backup was taken, in Unix seconds.
     pub taken: i64,
 }
 
-/// A machine that takes one.
+/// Identifies the machine that is currently taking an etcd backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Taking {
-    /// Its member.
+    /// The etcd member of the machine that is taking the backup.
     pub member: MemberId,
-    /// Since when, in Unix seconds.
+    /// When the backup started, in Unix seconds.
     pub since: i64,
 }
 
 impl BackupRecord {
-    /// The format's version.
+    /// The format version that this agent reads and writes.
     pub const VERSION: u32 = 1;
 
-    /// As it is kept.
+    /// Serializes the record to the JSON that is stored in etcd.
     pub fn written(&self) -> Result<Vec<u8>, String> {
         serde_json::to_vec(self).map_err(|e| e.to_string())
     }
 
-    /// Of what is kept.
+    /// Parses the JSON that is stored in etcd. Fails on an unknown format version.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         let read: Self = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
         match read.version {
             Self::VERSION => Ok(read),
-            other => Err(format!("its version is {other}, this agent knows 1")),
+            other => Err(format!("the backup record has format version {other}, but this agent supports only version 1")),
         }
     }
 }
 
-/// The record, and by which of etcd's revisions it can be changed.
+/// The backup record as read from etcd, with the revision that a conditional update needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecordSeen {
-    /// What it says.
     pub record: BackupRecord,
-    /// Of its last change.
+    /// The etcd revision of the record's last change.
     pub revision: i64,
 }
 
-/// All that is known of copies here.
+/// The observed state of etcd backups: the shared record, and this machine's backup and upload
+/// runs.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct BackupsSeen {
-    /// By the word of a member with a vote.
+    /// The shared backup record, as read from a voting etcd member.
     pub record: Probe<RecordSeen>,
-    /// Those that this machine has taken,
+    /// This machine's runs that take a backup.
     pub taking: Runs,
-    /// and what it has sent to storage. That lasts for hours on a slow line, and keeps none from being taken.
+    /// This machine's runs that upload backups. They are tracked separately because an upload can
+    /// take hours on a slow link and must not delay the next backup.
     pub sending: Runs,
 }
 
 impl Serialize for BackupsSeen {
-    /// With `run` and `last_end`, the last of both kinds, for programs that know no other.
+    /// Also writes `run` and `last_end`, from the latest run of either kind, for clients that know
+    /// only those fields.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let began = |runs: &Runs| runs.last.as_ref().map(|run| run.began);
         let last = if began(&self.sending) > began(&self.taking) {
@@ -118,71 +122,73 @@ impl Serialize for BackupsSeen {
     }
 }
 
-/// What was begun in this boot.
+/// The latest backup or upload runs in the current boot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Runs {
-    /// The last one,
+    /// The most recently started run.
     pub last: Option<BackupRun>,
-    /// and what became of it, or of the one before it while it runs.
+    /// The result of the latest run, or of the previous run while the latest is still in progress.
     pub end: Option<RunEnd>,
 }
 
-/// One that this machine has begun.
+/// One backup or upload run that this machine has started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRun {
-    /// After how many seconds of the boot.
+    /// When the run started, in seconds since boot.
     pub began: u64,
-    /// What became of it; none while it runs.
+    /// The result of the run, or `None` while it is in progress.
     pub ended: Option<RunEnd>,
 }
 
-/// What became of one.
+/// The result of a finished backup or upload run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunEnd {
-    /// When, in Unix seconds.
+    /// When the run ended, in Unix seconds.
     pub at: i64,
-    /// Why there is no proven copy of it.
+    /// The reason why the run produced no verified backup.
     pub failed: Option<Failure>,
-    /// Why what there is was not sent.
+    /// The reason why existing backups were not uploaded.
     pub unsent: Option<Failure>,
-    /// Why older ones are still in the storage, where what there is was sent.
+    /// The reason why old backups were not pruned from the bucket after a successful upload.
     #[serde(default)]
     pub unpruned: Option<Failure>,
-    /// How many seconds it took.
+    /// The duration of the run in seconds.
     #[serde(default)]
     pub took: u64,
-    /// There is nothing to copy yet, or another machine was quicker.
+    /// Whether the backup was skipped, because there was no data yet or another machine started
+    /// first.
     pub early: bool,
 }
 
-/// What went wrong, and what to do.
+/// The cause of a failed backup or upload, with a hint for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// In a line.
+    /// The cause of the failure, in one line.
     pub why: String,
-    /// What a person can do.
+    /// A hint on what the operator can do next.
     pub next: String,
 }
 
-/// What is to be done now.
+/// The backup work that is due on this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Due {
-    /// Take one.
+    /// Take a new backup.
     Take,
-    /// Send what was not sent.
+    /// Upload the backups that have not been uploaded yet.
     Send,
 }
 
-/// When it is.
+/// The current time, as both wall-clock time and uptime.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
-    /// By this machine's clock, in Unix seconds.
+    /// This machine's wall-clock time in Unix seconds.
     pub clock: i64,
-    /// How long the boot has lasted, which no clock changes.
+    /// The time since boot, which clock adjustments do not affect.
     pub up: Duration,
 }
 
-/// Whether something is to be done here. `sends`: there is storage for them.
+/// Returns the backup task that this machine should start now, if any. `has_store` is whether S3
+/// storage is configured.
 pub fn due(
     interval: Duration,
     sends: bool,
@@ -197,9 +203,12 @@ pub fn due(
     (sends && must_send(seen, now)).then_some(Due::Send)
 }
 
-/// Machines decide by what all of them see: followers go before who leads, and each waits somewhat longer than the one before
-/// it, which has begun by then unless it is away or fails. A clock that is wrong costs a copy more in each interval, never one
-/// without end.
+/// Whether this machine should take a backup now.
+///
+/// All machines derive the same order from the shared state, with followers before the etcd leader.
+/// Each waits a little longer than the previous machine, which will have started by then unless it
+/// is down or failing. A wrong clock causes at most one extra backup per interval, never an endless
+/// series.
 fn takes(
     interval: Duration,
     members: &[Member],
@@ -244,8 +253,9 @@ fn takes(
     }
 }
 
-/// After each copy, once in a boot for what is left of the one before, and again where it failed: the longer that has taken,
-/// the later.
+/// Whether this machine should upload backups now: after each backup, once per boot for backups
+/// left from the previous boot, and after a failed upload. The longer the failed upload ran, the
+/// later the retry.
 fn must_send(seen: &BackupsSeen, now: Now) -> bool {
     let taken = seen.taking.last.as_ref();
     if taken.is_some_and(|run| run.ended.is_none()) {
@@ -265,13 +275,15 @@ fn must_send(seen: &BackupsSeen, now: Now) -> bool {
     again || taken.is_some_and(|run| run.began > last.began)
 }
 
-/// How long ago that was; none where it is still to come, by a clock that was wrong.
+/// Returns the time elapsed since `then`, or `None` if `then` is in the future because a clock was
+/// wrong.
 fn age(then: i64, now: i64) -> Option<Duration> {
     let age = now.saturating_sub(then);
     (age >= -SKEW).then(|| Duration::from_secs(u64::try_from(age).unwrap_or(0)))
 }
 
-/// How many others would take one sooner; none where this member has nothing to copy.
+/// Returns how many etcd members would take a backup before `own`, or `None` if `own` is a learner
+/// or is not responding.
 fn before(members: &[Member], own: MemberId) -> Option<usize> {
     let mut may: Vec<_> = members
         .iter()
@@ -283,7 +295,8 @@ fn before(members: &[Member], own: MemberId) -> Option<usize> {
 
 const BEGINNING: &str = "etcd-";
 
-/// What a copy is called: when it was taken, and by whom. So they sort by their age.
+/// Returns a backup's name, made of its timestamp and the machine's name, so that names sort by
+/// age.
 pub fn name(taken: i64, machine: &str) -> String {
     let taken = Duration::from_secs(u64::try_from(taken).unwrap_or_default());
     let taken = rfc3339(UNIX_EPOCH + taken);
@@ -291,7 +304,8 @@ pub fn name(taken: i64, machine: &str) -> String {
     format!("{BEGINNING}{}-{machine}", digits.collect::<String>())
 }
 
-/// Whether a name is one of ours: nothing else is ever read or removed.
+/// Whether `name` has the format of a backup name. Files with other names are never read or
+/// removed.
 pub fn is_name(name: &str) -> bool {
     let shaped = || {
         let (time, machine) = name.strip_prefix(BEGINNING)?.split_once('-')?;
@@ -306,8 +320,8 @@ pub fn is_name(name: &str) -> bool {
     shaped().is_some()
 }
 
-/// Which of them go, where so many are kept: the oldest. Those that were taken after `now`, by their names, are of a clock
-/// that was wrong, and go first.
+/// Returns the backups to delete so that the newest `keep` remain (at least one). Backups dated
+/// after `now` come from a wrong clock, and are the first to be deleted.
 pub fn superfluous<'a>(names: &[&'a str], now: i64, keep: usize) -> Vec<&'a str> {
     let later = name(now.saturating_add(1), "");
     let mut ours: Vec<_> = names.iter().copied().filter(|name| is_name(name)).collect();
@@ -318,24 +332,26 @@ pub fn superfluous<'a>(names: &[&'a str], now: i64, keep: usize) -> Vec<&'a str>
     ours.split_off(keep.max(1).min(ours.len()))
 }
 
-/// Where etcd's programs put what they write beside a database: logs are made in pieces of 64 MB.
+/// The space reserved for the write-ahead log that etcd's tools create next to a restored database.
+/// The log is allocated in 64 MB segments.
 const LOGS: u64 = 192 << 20;
 
-/// Why a database of this size is not copied here: the copy, and what it is restored to for its proof, must leave a tenth
-/// of the file system free: below that kubelet would end pods.
+/// Returns a failure if there is not enough disk space to back up a database of this size. The
+/// snapshot and its test restore must leave 10% of the file system free, because kubelet evicts
+/// pods below that.
 pub fn lacks_room(room: Room, database: u64) -> Option<Failure> {
     let needed = database.saturating_mul(2).saturating_add(LOGS);
     let left = room.bytes / 10;
     let mib = |bytes: u64| bytes.div_ceil(1 << 20);
     (room.free_bytes < needed.saturating_add(left)).then(|| Failure {
         why: format!(
-            "no room: it needs {} MiB of /var and leaves {} MiB free, and {} MiB are free now",
+            "not enough disk space for an etcd backup: it needs {} MiB on /var and must leave {} MiB free, but only {} MiB are free",
             mib(needed),
             mib(left),
             mib(room.free_bytes)
         ),
         next:
-            "free space on /var, keep fewer copies (cluster.etcd.backup.keep), or enlarge the disk"
+            "free up space on /var, keep fewer backups (cluster.etcd.backup.keep), or enlarge the disk"
                 .to_owned(),
     })
 }

@@ -26,10 +26,11 @@ fn conflict(field: &'static str, message: String, hint: &str) -> Conflict {
     }
 }
 
-/// What a machine is cannot be changed under it: its data belongs to that role and that cluster.
+/// Refuses a change of the machine's role, cluster or etcd topology, because the data on the
+/// machine belongs to the current ones.
 pub fn same_machine(old: &Bundle, new: &Bundle) -> Result<(), Conflict> {
     const HINT: &str = "wipe the machine's state and enrol it again";
-    const LEAVE: &str = "machinectl etcd leave, then wipe the machine's state and enrol it again";
+    const LEAVE: &str = "run machinectl etcd leave, then wipe the machine's state and enrol it again";
     let (old, new) = (&old.config, &new.config);
     if old.role() != new.role() {
         let message = format!("the machine is a {}, not a {}", old.role(), new.role());
@@ -39,35 +40,36 @@ pub fn same_machine(old: &Bundle, new: &Bundle) -> Result<(), Conflict> {
         let message = format!("the machine belongs to cluster {}", old.cluster_id());
         return Err(conflict("cluster.id", message, HINT));
     }
-    // A worker asks none of them.
+    // Workers do not connect to etcd, so the change does not affect them.
     let moves = old.etcd_members().is_some() != new.etcd_members().is_some();
     if moves && old.role().holds_keys() {
         let message = match old.etcd_members() {
-            Some(_) => "the cluster's data is in etcd on machines of its own",
-            None => "the cluster's data is not in etcd on machines of its own",
+            Some(_) => "the cluster's data is stored on dedicated etcd machines",
+            None => "the cluster's data is not stored on dedicated etcd machines",
         };
-        let message = format!("{message}, and does not move by itself");
+        let message = format!("{message}, and cannot be migrated automatically");
         return Err(conflict("cluster.etcd.members", message, HINT));
     }
     if old.external_etcd().is_some() != new.external_etcd().is_some() {
         let message = match old.external_etcd() {
-            Some(_) => "the cluster's data is in an etcd outside of it",
-            None => "the cluster's data is in etcd on its control planes",
+            Some(_) => "the cluster's data is stored in an external etcd",
+            None => "the cluster's data is stored in etcd on the control planes",
         };
-        let message = format!("{message}, and does not move by itself");
+        let message = format!("{message}, and cannot be migrated automatically");
         return Err(conflict("cluster.etcd.external", message, HINT));
     }
     let (was, would) = (old.etcd_run_as(), new.etcd_run_as());
     if old.has_etcd_member() && was != would {
         let message = format!(
-            "the machine's member of etcd is a {was}, and does not become a {would} by itself"
+            "this machine's etcd member runs as a {was}, and cannot be converted to a {would} automatically"
         );
         return Err(conflict("cluster.etcd.runAs", message, LEAVE));
     }
     Ok(())
 }
 
-/// etcd does not open what a later one has written: neither by a config that runs an older one, nor where a try goes back.
+/// Refuses an etcd downgrade, because etcd cannot open data written by a newer version. Also
+/// refuses an upgrade in try mode, because its rollback would be a downgrade.
 pub fn same_etcd(old: &Bundle, new: &Bundle, tried: bool) -> Result<(), Conflict> {
     let (old, new) = (&old.config, &new.config);
     let (has, would) = (render::etcd_version(old), render::etcd_version(new));
@@ -75,22 +77,23 @@ pub fn same_etcd(old: &Bundle, new: &Bundle, tried: bool) -> Result<(), Conflict
     let (has_text, would_text) = (shown(has), shown(would));
     let (message, hint) = match old.has_etcd_member() {
         true if would < has => (
-            format!("etcd {would_text} would run, which does not open the data of etcd {has_text}"),
-            "keep cluster.image, or name a kubernetesVersion that comes with a later etcd",
+            format!("the new config would run etcd {would_text}, which cannot open the data of etcd {has_text}"),
+            "keep cluster.image, or set a kubernetesVersion that comes with a newer etcd",
         ),
         true if tried && would > has => (
             format!(
-                "etcd {would_text} cannot be tried: etcd {has_text} does not open its data after going back"
+                "cannot upgrade to etcd {would_text} in try mode: after a rollback, etcd {has_text} could not open the data"
             ),
-            "apply it for good, without a time to go back after",
+            "apply the config permanently instead of in try mode",
         ),
         _ => return Ok(()),
     };
     Err(conflict("cluster.image", message, hint))
 }
 
-/// An API server in a cluster leaves no minor out. And a document that names an older Kubernetes than the machine has been raised to is
-/// judged by what runs. Both configs are as they would be run.
+/// Refuses a config that makes the API server skip a minor version. If the config specifies an
+/// older Kubernetes than the machine has been upgraded to, also validates the config against the
+/// running version. `old` and `new` must be the configs as they would be run.
 pub fn same_kubernetes(
     pins: &Pins,
     image: Option<&Image>,
@@ -106,9 +109,9 @@ pub fn same_kubernetes(
     );
     if pins.hold_kubernetes() && old.role().is_control_plane() && would.minor() > has.minor() + 1 {
         let message =
-            format!("kube-apiserver would go from {has} to {would}, and leave a minor out");
+            format!("upgrading kube-apiserver from {has} to {would} would skip a minor version");
         let hint = format!(
-            "machinectl rollout start --kubernetes {} takes the cluster through all of them",
+            "machinectl rollout start --kubernetes {} upgrades the cluster one minor version at a time",
             would.minor_alone()
         );
         return Err(conflict(FIELD, message, &hint));
@@ -130,12 +133,13 @@ pub fn same_kubernetes(
         Err(conflict(
             FIELD,
             message,
-            &format!("name {}", would.minor_alone()),
+            &format!("set the version to {}", would.minor_alone()),
         ))
     }
 }
 
-/// Whoever believes the old authorities would not believe the new ones, nor be believed: people, nodes, etcd.
+/// Refuses to replace a CA, because users, nodes and etcd members that trust the old CA would
+/// neither trust the new CA nor be trusted by it.
 pub fn same_authorities(old: &Bundle, new: &Bundle) -> Result<(), Conflict> {
     let (Some(old), Some(new)) = (&old.secrets, &new.secrets) else {
         return Ok(());
@@ -147,7 +151,7 @@ pub fn same_authorities(old: &Bundle, new: &Bundle) -> Result<(), Conflict> {
         AuthorityKind::FrontProxy,
     ];
     for kind in kinds {
-        // A certificate may be renewed; who has the key is who it was.
+        // A CA certificate may be renewed, so CAs are compared by public key.
         let of = |secrets: &ClusterSecrets| {
             let ca = machine_pki::inspect(&secrets.ca(kind)?.certificate);
             ca.ok().map(|ca| ca.spki_sha256)
@@ -156,46 +160,47 @@ pub fn same_authorities(old: &Bundle, new: &Bundle) -> Result<(), Conflict> {
             && old != new
         {
             let message = format!(
-                "another {kind} authority than this cluster's: the secrets are another cluster's"
+                "the {kind} CA differs from this cluster's CA: the secrets belong to another cluster"
             );
-            let hint = "leave the secrets out to keep those that are there, or send this cluster's";
+            let hint = "omit the secrets to keep the current ones, or send this cluster's secrets";
             return Err(conflict("ClusterSecrets", message, hint));
         }
     }
     Ok(())
 }
 
-/// What was written under the old ones, Kubernetes Secrets in etcd and the tokens of service accounts, could not be
-/// read under others. A key for Secrets may be added where there was none.
+/// Refuses key changes that would make Kubernetes Secrets in etcd unreadable or service account
+/// tokens invalid. An encryption key may be added if there was none.
 pub fn same_keys(old: &Bundle, new: &Bundle, tried: bool) -> Result<(), Conflict> {
     let several = new.config.control_planes().len() > 1;
     let (Some(old), Some(new)) = (&old.secrets, &new.secrets) else {
         return Ok(());
     };
-    let hint = "leave the secrets out to keep those that are there, or send this cluster's";
+    let hint = "omit the secrets to keep the current ones, or send this cluster's secrets";
     let (had, has) = (&old.encryption, &new.encryption);
     if !has.read_what_is_written_with(had) {
-        let message = "Kubernetes Secrets in etcd are written with the key that was there, and could not be read any more";
-        let hint = "leave the secrets out to keep those that are there; machinectl rotate encryption-key brings another key";
+        let message = "Kubernetes Secrets in etcd are encrypted with the current key, and would become unreadable";
+        let hint = "omit the secrets to keep the current ones; to change the key, use machinectl rotate encryption-key";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
-    // Whoever can read with it already, can read what others write, and can go back.
+    // If the old config can already decrypt with the new key, this machine can read what other
+    // control planes write, and can roll back safely.
     let unknown = !had.read_what_is_written_with(has);
     if unknown && several {
-        let message = "it would be used by one control plane while others cannot read by it yet";
-        let hint = "all of them take a config first that has it as nextEncryptionKey, which machinectl rotate encryption-key --back makes";
+        let message = "this control plane would encrypt with the new key before the other control planes can decrypt with it";
+        let hint = "first give every control plane a config that has the key as nextEncryptionKey; machinectl rotate encryption-key --back creates such a config";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
     if unknown && tried {
         let message =
-            "a new key cannot be tried: what is written under it is lost to who goes back";
-        let hint = "apply it for good, without a time to go back after";
+            "cannot introduce an encryption key in try mode: data encrypted with it would be unreadable after a rollback";
+        let hint = "apply the config permanently instead of in try mode";
         return Err(conflict("encryptionKey", message.into(), hint));
     }
     if let (Some(old), Some(new)) = (&old.service_account, &new.service_account)
         && old.public.trim() != new.public.trim()
     {
-        let message = "tokens of service accounts are signed by the key that was there";
+        let message = "existing service account tokens are signed with the current key, and would become invalid";
         return Err(conflict("serviceAccount", message.into(), hint));
     }
     Ok(())

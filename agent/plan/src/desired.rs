@@ -1,5 +1,5 @@
-//! What this machine should be: everything a document and the host's facts
-//! decide, before anything is looked at.
+//! The desired state of a machine: everything that the config and the host facts determine,
+//! independent of the observed state.
 
 mod document;
 mod etcd;
@@ -23,23 +23,24 @@ pub use etcd::EtcdDesired;
 pub use node::NodeDesired;
 pub use objects::{Objects, objects_digest};
 
-/// Where the built-in network's configuration goes; its content depends on
-/// what the cluster gave this node.
+/// The path of the built-in pod network's CNI config. Its content depends on the pod CIDRs that the
+/// cluster assigned to this node.
 pub const CNI_FILE: &str = "/etc/cni/net.d/10-bridge.conflist";
 
-/// The unit of the load balancer.
+/// The systemd unit of the node-local API server load balancer.
 pub const LOAD_BALANCER: &str = "haproxy.service";
-/// The unit that etcd's member runs as where it is no static pod.
+/// The systemd unit that runs etcd when etcd is not a static pod.
 pub const ETCD: &str = "etcd.service";
-/// The unit that loads the firewall's rules.
+/// The systemd unit that loads the firewall rules.
 pub const FIREWALL: &str = "machined-firewall.service";
-/// The unit that takes kube-proxy's rules away.
+/// The systemd unit that removes kube-proxy's rules.
 pub const PROXY_CLEANUP: &str = "machined-proxy-cleanup.service";
-/// The unit that holds the virtual IP.
+/// The systemd unit that holds the virtual IP.
 pub const VIRTUAL_IP: &str = "keepalived.service";
 
-/// Where a file can only be ours, `*` for any name: one that is there and not wanted is of an earlier
-/// document, and goes. A `hosts.toml` counts only if it starts with [`render::HOSTS_MARKER`].
+/// Patterns of the paths that only the agent writes, where `*` matches any name. A matching file
+/// that is not desired is left over from an earlier config, and is removed. A `hosts.toml` counts
+/// only if it starts with [`render::HOSTS_MARKER`].
 pub const OURS: [&str; 23] = [
     render::TRUSTED,
     render::MODULE_PARAMETERS,
@@ -66,17 +67,17 @@ pub const OURS: [&str; 23] = [
     CNI_FILE,
 ];
 
-/// A unit and what it reads.
+/// A systemd unit and the rendered files that it reads.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Unit {
-    /// Full name.
+    /// The full unit name, such as "kubelet.service".
     pub name: &'static str,
-    /// The folder it reads them from.
+    /// The directory from which the unit reads its files.
     #[serde(skip)]
     pub place: &'static str,
-    /// Its files.
+    /// The rendered files that the unit reads.
     pub files: Vec<RenderedFile>,
-    /// Digest over paths, modes and contents.
+    /// A digest of the files' paths, modes and contents.
     pub inputs: String,
 }
 
@@ -100,61 +101,65 @@ impl Unit {
     }
 }
 
-/// The whole of it.
+/// The complete desired state of one machine.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Desired {
-    /// The machine's name, and its node's.
+    /// The machine's hostname, which is also its Kubernetes node name.
     pub hostname: String,
-    /// The machine's part.
+    /// The machine's role in the cluster.
     pub role: Role,
-    /// Sysctls, modules, network, time: each with the system unit to tell.
+    /// The host's systemd units with their files, for sysctls, kernel modules, networking, time
+    /// sync and so on.
     pub host: Vec<Unit>,
-    /// Whom the machine lets in.
+    /// The firewall unit and its nftables rules.
     pub firewall: Unit,
-    /// The host's files that no unit has to be told of.
+    /// The host files that need no unit restart or reload when they change.
     pub names: Vec<RenderedFile>,
-    /// Authorities' certificates and, on control planes, keys.
+    /// The CA certificates and, on control planes, the private keys.
     pub authorities: Vec<RenderedFile>,
-    /// Leaves made on this machine.
+    /// The leaf certificates to issue on this machine.
     pub leaves: Vec<Leaf>,
-    /// containerd; none on a machine that is no node.
+    /// The containerd unit, or `None` if the machine is not a Kubernetes node.
     pub runtime: Option<Unit>,
-    /// The load balancer of this node; none where it has none.
+    /// The node-local API server load balancer, or `None` if the machine has none.
     pub load_balancer: Option<Unit>,
-    /// Who holds the virtual IP; none where there is none to hold.
+    /// The keepalived unit, or `None` if this machine has no virtual IP to hold.
     pub virtual_ip: Option<Unit>,
-    /// Where control planes are, as far as this machine remembers.
+    /// The control plane addresses that this machine has stored.
     pub control_planes: Vec<IpAddr>,
-    /// kubelet; none on a machine that is no node.
+    /// The kubelet unit, or `None` if the machine is not a Kubernetes node.
     pub kubelet: Option<Unit>,
-    /// The API server's manifest.
+    /// The API server's static pod manifest.
     pub api_server: Option<RenderedFile>,
-    /// The manifests of what is a client of the API server: controller manager, scheduler.
+    /// The static pod manifests of the controller manager and the scheduler, which are clients of
+    /// the API server.
     pub controllers: Vec<RenderedFile>,
-    /// This machine's member of etcd, or where its etcd is instead.
+    /// The desired state of this machine's etcd member, or the location of a remote etcd.
     #[serde(flatten)]
     pub etcd: EtcdDesired,
-    /// What a control plane keeps in the cluster.
+    /// The Kubernetes objects that a control plane maintains in the cluster.
     #[serde(skip)]
     pub objects: Objects,
-    /// What this machine's node object says.
+    /// The labels, annotations and taints of this machine's Node object.
     #[serde(flatten)]
     pub node: NodeDesired,
-    /// The addresses that its kubelet is told to be known by.
+    /// The node IPs that this machine's kubelet is configured with.
     #[serde(skip)]
     node_ips: Vec<IpAddr>,
-    /// How large packets of the node's own link may be.
+    /// The MTU of the interface that has the node IP.
     #[serde(skip)]
     mtu: Option<u32>,
-    /// The document, for what depends on what the cluster gives this node.
+    /// The machine config, kept for rendering files that depend on what the cluster assigns to this
+    /// node.
     #[serde(skip)]
     config: MachineConfig,
 }
 
 impl Desired {
-    /// From a valid document and what the host says of itself. `token_expires`:
-    /// the bootstrap token is made valid until then; `None` makes no token. `joined`: how this
-    /// machine became a member of etcd, unless it was the first.
+    /// Computes the desired state from a validated config and the host facts.
+    ///
+    /// `token_expires` is the expiry time of the bootstrap token; with `None`, no token is created.
+    /// `joined` is this machine's stored etcd membership, unless it was the first member.
     pub fn new(
         config: &MachineConfig,
         secrets: &ClusterSecrets,
@@ -245,7 +250,8 @@ impl Desired {
         }
     }
 
-    /// The same on a machine that had these configs before, oldest first.
+    /// Adds the cluster objects to remove because only this machine's earlier configs contained
+    /// them. `earlier` is ordered oldest first.
     #[must_use]
     pub fn after(mut self, earlier: &[Earlier<'_>]) -> Self {
         self.objects.left_out = if self.role.is_control_plane() {
@@ -256,7 +262,7 @@ impl Desired {
         self
     }
 
-    /// Every file whose content is known beforehand.
+    /// Returns every file whose content does not depend on the observed state.
     pub fn files(&self) -> impl Iterator<Item = &RenderedFile> {
         let of_units = self.units().flat_map(|unit| &unit.files);
         of_units
@@ -267,19 +273,20 @@ impl Desired {
             .chain(&self.controllers)
     }
 
-    /// etcd's unit, reading this; none where its member is a static pod.
+    /// Returns the etcd unit with `arguments` as its input file, or `None` if etcd runs as a static
+    /// pod.
     pub fn etcd_unit_of(&self, arguments: &RenderedFile) -> Option<Unit> {
         let unit = || Unit::new(ETCD, "/etc/etcd/", vec![arguments.clone()]);
         self.etcd.is_unit.then(unit)
     }
 
-    /// The name of every unit that is looked at.
+    /// Returns the name of every systemd unit that a reconcile pass observes.
     pub fn unit_names(&self) -> impl Iterator<Item = &'static str> {
         let etcd = self.etcd.is_unit.then_some(ETCD);
         self.units().map(|unit| unit.name).chain(etcd)
     }
 
-    /// Every unit whose files are known beforehand.
+    /// Returns every unit whose files do not depend on the observed state.
     pub fn units(&self) -> impl Iterator<Item = &Unit> {
         let units = self.host.iter().chain([&self.firewall]);
         let units = units.chain(&self.runtime).chain(&self.kubelet);

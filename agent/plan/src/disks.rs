@@ -1,69 +1,70 @@
-//! Which disk a machine is installed on, and which its volumes are on. Nothing that somebody may still want is overwritten by
-//! accident.
+//! Selects the disk to install on and the disks for data volumes, without accidentally overwriting
+//! existing data.
 
 use std::fmt;
 
 use machine_config::{DataVolume, DiskSelector, is_system_partition};
 
-/// The least that a machine needs: boot loader, two versions, etcd's data and its own state.
+/// The minimum size of the install disk. It holds the boot loader, two OS slots, etcd's data and
+/// the machine's state.
 pub const LEAST: u64 = 11_000_000_000;
 
-/// Why nothing can be put on a disk of which something is mounted.
-pub const IN_USE: &str = "it is in use";
+/// The reason why a disk with a mounted file system is unusable.
+pub const IN_USE: &str = "the disk is in use";
 
-/// A disk, as the machine sees it.
+/// A disk that was detected on the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
-    /// Its device.
+    /// The disk's device path, such as `/dev/sda`.
     pub path: String,
-    /// Further devices that are the same disk, where several cables lead to it.
+    /// Additional device paths of the same disk, if it is attached through several paths
+    /// (multipath).
     pub others: Vec<String>,
-    /// Its model; may be empty, as the next two.
+    /// The disk's model, or an empty string if unknown.
     pub model: String,
-    /// Its serial number.
+    /// The disk's serial number, or an empty string if unknown.
     pub serial: String,
-    /// Its world wide name.
+    /// The disk's World Wide Name, or an empty string if unknown.
     pub wwn: String,
-    /// Its size.
+    /// The disk's size in bytes.
     pub bytes: u64,
-    /// Whether it is plugged in from outside.
+    /// Whether the disk is an external (USB) device.
     pub usb: bool,
-    /// Why nothing can be put on it, if so.
+    /// The reason why the disk cannot be used, if any.
     pub unusable: Option<&'static str>,
-    /// What is on it.
+    /// What the disk currently contains.
     pub holds: Holds,
-    /// Its partitions.
     pub parts: Vec<Part>,
 }
 
-/// A partition.
+/// A partition of a detected disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// Its device.
+    /// The partition's device path.
     pub path: String,
-    /// Its name in the table.
+    /// The partition's name in the partition table.
     pub name: String,
-    /// Whether it has a file system.
+    /// Whether the partition contains a file system.
     pub formatted: bool,
 }
 
-/// What is on a disk.
+/// What a disk contains. This determines whether the disk may be overwritten.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Holds {
-    /// Nothing that anybody knows.
+    /// The disk has no recognizable contents.
     Nothing,
-    /// An install that has not come to its end.
+    /// The disk contains an installation that did not finish.
     Unfinished,
-    /// A machine of ours.
+    /// The disk contains a complete machined installation.
     Machine,
-    /// One that has its state, and does not start.
+    /// The disk contains an installation that still has its state but cannot boot.
     Damaged,
-    /// What somebody may still want, in words.
+    /// The disk contains other data that may still be needed. The string describes the data.
     Data(String),
 }
 
 impl Holds {
-    /// Whether it is a machine of ours, whole or not.
+    /// Whether the disk contains a machined installation, intact or damaged.
     pub fn is_machine(&self) -> bool {
         matches!(self, Self::Machine | Self::Damaged)
     }
@@ -78,8 +79,8 @@ impl fmt::Display for Holds {
         match self {
             Self::Nothing => f.write_str("empty"),
             Self::Unfinished => f.write_str("an unfinished install"),
-            Self::Machine => f.write_str("an installed machine"),
-            Self::Damaged => f.write_str("an installed machine whose boot partition is damaged"),
+            Self::Machine => f.write_str("a machined installation"),
+            Self::Damaged => f.write_str("a machined installation whose boot partition is damaged"),
             Self::Data(what) => f.write_str(what),
         }
     }
@@ -96,7 +97,7 @@ impl fmt::Display for Disk {
             write!(f, ", serial {}", self.serial)?;
         }
         if !self.others.is_empty() {
-            write!(f, ", also {}", self.others.join(" and "))?;
+            write!(f, ", also attached as {}", self.others.join(" and "))?;
         }
         match self.unusable {
             Some(why) => write!(f, ": {why}"),
@@ -105,7 +106,7 @@ impl fmt::Display for Disk {
     }
 }
 
-/// A size as it is printed on a disk.
+/// A size in bytes that is displayed in decimal GB or TB, as on a disk's label.
 pub struct Size(pub u64);
 
 impl fmt::Display for Size {
@@ -122,65 +123,67 @@ impl fmt::Display for Size {
     }
 }
 
-/// Why no disk is taken, and what to do.
+/// The reason why no disk was selected, with a hint for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// What is wrong.
+    /// The problem, followed by a list of the machine's disks.
     pub why: String,
-    /// What helps.
+    /// A hint on how to fix the problem.
     pub next: String,
 }
 
-/// The disk that is meant, if there is exactly one and it may be overwritten. `wish.path` is the device itself, not
-/// a link to it.
+/// Returns the disk to install on, if exactly one disk matches and it may be overwritten.
+/// `selector.path` must be the device itself, not a symlink.
 pub fn choose<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
     let refusal = |why: String, next: &str| Err(refusal(disks, &why, next));
     let usable = |disk: &&Disk| disk.unusable.is_none() && disk.bytes >= LEAST;
     let disk = if wish.is_empty() {
-        // What nobody has named is neither a stick nor anything with data.
+        // Without a selector, never pick a USB drive or a disk that contains data.
         let free = |disk: &&Disk| usable(disk) && !disk.usb && disk.holds.is_free();
         let free: Vec<&Disk> = disks.iter().filter(free).collect();
         match free.as_slice() {
             [disk] => *disk,
-            [] => return refusal(format!("no disk of {} or more is empty", Size(LEAST)), NAME),
-            several => return refusal(format!("{} are empty", paths(several)), NAME),
+            [] => return refusal(format!("there is no empty disk of at least {}", Size(LEAST)), NAME),
+            several => return refusal(format!("more than one disk is empty: {}", paths(several)), NAME),
         }
     } else {
         one(disks, wish)?
     };
     if let Some(why) = disk.unusable {
         return refusal(
-            format!("{} cannot be used: {why}", disk.path),
-            "choose another",
+            format!("disk {} cannot be used: {why}", disk.path),
+            "choose another disk",
         );
     }
     if disk.bytes < LEAST {
-        let why = format!("{} has less than {}", disk.path, Size(LEAST));
-        return refusal(why, "choose another");
+        let why = format!("disk {} is smaller than the required {}", disk.path, Size(LEAST));
+        return refusal(why, "choose another disk");
     }
     if !disk.holds.is_free() && !wish.names_one() {
-        let why = format!("{} is not empty: {}", disk.path, disk.holds);
+        let why = format!("disk {} is not empty: {}", disk.path, disk.holds);
         return refusal(
             why,
-            "if all of it may go, name the disk by its serial or wwn",
+            "to erase all data on the disk, select it by its serial or wwn",
         );
     }
     Ok(disk)
 }
 
-/// Where a volume is, or is to be.
+/// The location of a data volume: an existing partition, or the disk on which to create the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeAt<'a> {
-    /// On this partition, which has its name.
+    /// The volume exists on this partition, which has the volume's name.
     There(&'a Part),
-    /// Nowhere yet: this disk is for it.
+    /// The volume does not exist yet, and is to be created on this disk.
     Nowhere(&'a Disk),
 }
 
-/// The place of a volume. `wish.path` is the device itself, not a link to it.
+/// Finds the partition of a data volume, or the disk on which to create it. `wanted.disk.path` must
+/// be the device itself, not a symlink.
 pub fn volume<'a>(disks: &'a [Disk], wanted: &DataVolume) -> Result<VolumeAt<'a>, Refusal> {
     let disk = one(disks, &wanted.disk)?;
-    // A volume's disk has one partition. Where there are more, these names are those of a machine's own disk.
+    // A volume's disk has exactly one partition. On a disk with more, a system partition's name
+    // belongs to an OS installation and not to a volume.
     let systems = |part: &Part| disk.parts.len() > 1 && is_system_partition(&part.name);
     let own = |part: &&Part| part.name == wanted.name && part.formatted && !systems(part);
     if let Some(part) = disk.parts.iter().find(own) {
@@ -190,39 +193,39 @@ pub fn volume<'a>(disks: &'a [Disk], wanted: &DataVolume) -> Result<VolumeAt<'a>
     let why = match disk.unusable {
         Some(why) => why.to_owned(),
         None if disk.holds.is_free() || may_go => return Ok(VolumeAt::Nowhere(disk)),
-        None => format!("it is not empty: {}", disk.holds),
+        None => format!("the disk is not empty: {}", disk.holds),
     };
     let next = match disk.holds {
-        Holds::Machine | Holds::Damaged => "choose another, or empty this one elsewhere before",
-        _ => "if all of it may go, write erase: true and the disk's serial or wwn",
+        Holds::Machine | Holds::Damaged => "choose another disk, or first wipe this disk on another system",
+        _ => "to erase all data on the disk, set erase: true and select the disk by its serial or wwn",
     };
     Err(refusal(
         disks,
-        &format!("{} is not taken: {why}", disk.path),
+        &format!("cannot use {} for the volume: {why}", disk.path),
         next,
     ))
 }
 
-/// Whether any disk fits.
+/// Whether any disk matches the selector.
 pub fn is_there(disks: &[Disk], wish: &DiskSelector) -> bool {
     disks.iter().any(|disk| fits(wish, disk))
 }
 
-const NAME: &str = "name one, for example by its serial";
+const NAME: &str = "select one disk, for example by its serial number";
 
-/// The one that is meant.
+/// Returns the only disk that matches the selector. Fails if no disk or several disks match.
 pub(crate) fn one<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
     let fitting: Vec<&Disk> = disks.iter().filter(|disk| fits(wish, disk)).collect();
     match fitting.as_slice() {
         [disk] => Ok(*disk),
         [] => Err(refusal(
             disks,
-            &format!("no disk has {wish}"),
-            "compare it with what is there",
+            &format!("no disk matches {wish}"),
+            "compare the disk selector with the listed disks",
         )),
         several => Err(refusal(
             disks,
-            &format!("{} have {wish}", paths(several)),
+            &format!("more than one disk ({}) matches {wish}", paths(several)),
             NAME,
         )),
     }
@@ -236,9 +239,9 @@ fn paths(disks: &[&Disk]) -> String {
 fn refusal(disks: &[Disk], why: &str, next: &str) -> Refusal {
     let list: Vec<String> = disks.iter().map(|disk| format!("\n  {disk}")).collect();
     let list = if list.is_empty() {
-        " This machine has no disk that a driver knows.".to_owned()
+        " No disk was detected on this machine; a driver may be missing.".to_owned()
     } else {
-        format!(" Its disks:{}", list.concat())
+        format!(" Disks on this machine:{}", list.concat())
     };
     Refusal {
         why: format!("{why}.{list}"),
@@ -247,7 +250,7 @@ fn refusal(disks: &[Disk], why: &str, next: &str) -> Refusal {
 }
 
 fn fits(wish: &DiskSelector, disk: &Disk) -> bool {
-    // Some serial numbers are filled up with spaces, and a name's capitals say nothing.
+    // Some serial numbers are padded with spaces, and letter case is not significant.
     let same = |wish: &Option<String>, has: &str| {
         wish.as_ref()
             .is_none_or(|wish| !has.is_empty() && wish.trim().eq_ignore_ascii_case(has.trim()))

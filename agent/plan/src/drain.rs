@@ -1,7 +1,7 @@
 //! The rules of a node drain: which pods are evicted, and how long the machine waits for them.
 //!
-//! [`Drainer`] is a state machine without I/O. The adapter in `machine-node` reports what the API
-//! server answered, and the `order` stage acts on the resulting [`Drain`].
+//! [`Drainer`] is a state machine without I/O. The adapter in `machine-node` reports the API
+//! server's responses, and the `order` stage acts on the resulting [`Drain`].
 
 mod limits;
 mod pod;
@@ -23,9 +23,9 @@ const SCHEDULER_LAG: Duration = Duration::from_secs(10);
 pub struct Drainer {
     limits: DrainLimits,
     first_listed: Option<Duration>,
-    /// The pods that have to leave and still exist.
+    /// The pods that must be evicted and still exist.
     pods: Vec<(NodePod, Eviction)>,
-    /// When the last pod was gone or out of time.
+    /// When the last pod disappeared or ran out of time, and the wait for volumes began.
     detaching_since: Option<Duration>,
     /// Attached volumes that no remaining pod uses.
     volumes: Vec<String>,
@@ -164,7 +164,7 @@ impl Drainer {
                 Eviction::Refused(refusal) => held.push(refusal.clone()),
                 Eviction::NotTried => {
                     held.push(format!(
-                        "cannot evict {}: the API server did not answer",
+                        "cannot evict {}: the API server did not respond",
                         pod.id
                     ));
                 }
@@ -217,15 +217,15 @@ impl Drainer {
         let seconds = drain.lasted.as_secs();
         Some(match error {
             _ if !drain.left.is_empty() => format!(
-                "timed out after {seconds} s; pods still on the node: {}",
+                "drain timed out after {seconds} s; pods still on the node: {}",
                 abbreviated(&drain.left)
             ),
-            Some(error) => format!("gave up after {seconds} s, because API requests fail: {error}"),
+            Some(error) => format!("drain gave up after {seconds} s, because API requests fail: {error}"),
             None if !drain.volumes.is_empty() => format!(
-                "timed out after {seconds} s; volumes still attached: {}",
+                "drain timed out after {seconds} s; volumes still attached: {}",
                 abbreviated(&drain.volumes)
             ),
-            None => "done: the pods have left".to_owned(),
+            None => "done: all pods were evicted".to_owned(),
         })
     }
 

@@ -1,4 +1,4 @@
-//! What is wrong with etcd, all of it, and what to do about each.
+//! Diagnoses the etcd cluster: lists every problem, each with a suggested next step.
 
 use serde::Serialize;
 
@@ -6,71 +6,72 @@ use crate::maintenance_lock::LockSeen;
 use crate::membership::{Member, MemberId, quorum, voters};
 use crate::observed::Probe;
 
-/// What a member says of itself.
+/// The status that an etcd member reports about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct MemberStatus {
-    /// etcd's version.
+    /// The member's etcd version.
     pub version: String,
-    /// Its file's size.
+    /// The size of the member's database file in bytes.
     pub db_bytes: u64,
-    /// As much of it as holds data.
+    /// The number of bytes in the database file that hold data.
     pub db_bytes_in_use: u64,
-    /// What the file may grow to; 0 where it does not say.
+    /// The database size quota in bytes, or 0 if the member does not report it.
     pub quota_bytes: u64,
-    /// The election that it knows of.
+    /// The member's current Raft term.
     pub raft_term: u64,
-    /// The end of its log.
+    /// The index of the last entry in the member's Raft log.
     pub raft_index: u64,
-    /// Whether it knows a leader.
+    /// Whether the member knows of a leader.
     pub has_leader: bool,
-    /// What it finds wrong itself.
+    /// The errors that the member reports.
     pub errors: Vec<String>,
 }
 
-/// A member and what it says.
+/// An etcd member with its reported status and its alarms.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemberSeen {
-    /// As listed.
+    /// The member's entry in etcd's member list.
     pub member: Member,
-    /// Its own words.
+    /// The status that the member reported. `Absent` if a member of another cluster answers at its
+    /// address.
     pub told: Probe<MemberStatus>,
-    /// Raised by it or about it: "NOSPACE", "CORRUPT".
+    /// The alarms that are active for this member, such as "NOSPACE" or "CORRUPT".
     pub alarms: Vec<String>,
 }
 
-/// etcd as a whole.
+/// The observed state of the whole etcd cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct EtcdSeen {
-    /// Every member that anybody lists.
+    /// Every member that appears in any member list.
     pub members: Vec<MemberSeen>,
-    /// Alarms of who is no member any more.
+    /// The active alarms that belong to no current member.
     pub alarms_left: Vec<(MemberId, String)>,
-    /// Whether something could be read by the quorum's word.
+    /// The result of a quorum read, which shows whether etcd can serve requests.
     pub read: Probe<()>,
-    /// Whose turn it is to be away.
+    /// The maintenance lock, if any machine holds it.
     pub maintenance_lock: Probe<LockSeen>,
 }
 
-/// One thing that is wrong.
+/// One problem with the etcd cluster, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What.
+    /// A description of the problem.
     pub cause: String,
-    /// The next safe step.
+    /// The next safe step for the operator.
     pub next: String,
 }
 
-/// As whose etcd raises an alarm that is about all members.
+/// The member ID that etcd uses for an alarm that concerns all members.
 pub const NOBODY: MemberId = MemberId(0);
 
-/// etcd's word for a database that has reached its bound.
+/// The name of the alarm that etcd raises when a database reaches its quota.
 pub const NOSPACE: &str = "NOSPACE";
 
-/// Fragmentation, in hundredths, from which a defragmentation is worth its pause.
+/// The fragmentation percentage at which defragmenting a member is worth the pause in service.
 pub const FRAGMENTED: u64 = 40;
 
 impl MemberStatus {
-    /// How much of the file holds nothing, in hundredths.
+    /// Returns the percentage of the database file that is unused.
     pub fn fragmentation(&self) -> u64 {
         let idle = self.db_bytes.saturating_sub(self.db_bytes_in_use);
         (idle.saturating_mul(100))
@@ -78,22 +79,24 @@ impl MemberStatus {
             .unwrap_or(0)
     }
 
-    /// Whether it is about to be full: etcd says so before a write that would not fit.
+    /// Whether the database file has reached 90% of its quota. etcd raises its alarm slightly below
+    /// the quota, before a write that would not fit.
     pub const fn has_hardly_room(&self) -> bool {
         self.db_bytes / 9 >= self.quota() / 10
     }
 
-    /// Whether its file has come half of the way to that.
+    /// Whether the database file has reached half of its quota.
     pub const fn is_half_full(&self) -> bool {
         self.db_bytes >= self.quota() / 2
     }
 
-    /// Whether what it holds, and cannot give back, has come near its bound.
+    /// Whether the data in use, which defragmentation cannot reclaim, has reached 80% of the quota.
     pub const fn fills(&self) -> bool {
         self.db_bytes_in_use / 8 >= self.quota() / 10
     }
 
-    /// What the file may grow to: etcd's default where it does not say.
+    /// Returns the database size quota in bytes, or etcd's default of 2 GiB if the member does not
+    /// report it.
     pub const fn quota(&self) -> u64 {
         match self.quota_bytes {
             0 => 2 << 30,
@@ -103,12 +106,12 @@ impl MemberStatus {
 }
 
 impl EtcdSeen {
-    /// The members as listed.
+    /// Returns the members as they appear in etcd's member list.
     pub fn listed(&self) -> Vec<Member> {
         self.members.iter().map(|m| m.member.clone()).collect()
     }
 
-    /// Everything that is wrong.
+    /// Returns every problem with the etcd cluster, each with a suggested next step.
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut find = |cause: String, next: String| findings.push(Finding { cause, next });
@@ -116,57 +119,57 @@ impl EtcdSeen {
         if let Probe::Unreadable(why) = &self.read {
             let (cause, next) = match all {
                 0 => (
-                    format!("no member of etcd answers: {why}"),
-                    "bring the control plane machines up; machinectl status says what each waits for"
+                    format!("no etcd member is responding: {why}"),
+                    "start the control plane machines; machinectl status shows what each is waiting for"
                         .to_owned(),
                 ),
                 _ => (
                     format!(
-                        "etcd serves nothing: of {all} voters {answer} answer, and {} are needed",
+                        "etcd cannot serve requests: {answer} of {all} voters respond, and a quorum needs {}",
                         quorum(all)
                     ),
-                    "bring voters up; if they are gone for good: machinectl etcd recover --dry-run -n NODE"
+                    "start the machines of the etcd voters; if they are permanently gone, run: machinectl etcd recover --dry-run -n NODE"
                         .to_owned(),
                 ),
             };
             find(cause, next);
         } else if !self.members.iter().any(|m| m.member.leader) {
             find(
-                "no leader is known".to_owned(),
-                "ask again in some seconds; then machinectl status, on each control plane"
+                "etcd has no known leader".to_owned(),
+                "retry in a few seconds; if etcd still has no leader, run machinectl status on each control plane"
                     .to_owned(),
             );
         }
         for seen in &self.members {
             let name = seen.member.shown();
             if let Probe::Unreadable(why) = &seen.told {
-                // One that has not started yet has no name.
+                // A member that has not started yet has no name, so the hint uses its ID.
                 let wanted = match seen.member.name.as_str() {
                     "" => seen.member.id.to_string(),
                     name => name.to_owned(),
                 };
                 find(
-                    format!("{name} does not answer: {why}"),
+                    format!("etcd member {name} is not responding: {why}"),
                     format!(
-                        "bring its machine up; if it is gone for good: machinectl etcd remove {wanted}"
+                        "start the member's machine; if it is permanently gone, run: machinectl etcd remove {wanted}"
                     ),
                 );
             }
             if seen.told == Probe::Absent {
                 find(
-                    format!("at the address of {name} is a member of another cluster"),
+                    format!("a member of another etcd cluster responds at the address of {name}"),
                     format!("machinectl status -n {name}"),
                 );
             }
             if seen.member.learner {
                 find(
-                    format!("{name} has no vote yet"),
-                    format!("wait: machinectl status --wait -n {name}"),
+                    format!("etcd member {name} is still a learner"),
+                    format!("wait for the promotion: machinectl status --wait -n {name}"),
                 );
             }
             for alarm in &seen.alarms {
                 find(
-                    format!("{name} raises the alarm {alarm}"),
+                    format!("etcd member {name} has raised the {alarm} alarm"),
                     remedy(alarm, name),
                 );
             }
@@ -174,23 +177,25 @@ impl EtcdSeen {
         for (id, alarm) in &self.alarms_left {
             if *id == NOBODY {
                 find(
-                    format!("the members' data differs, and etcd cannot tell whose is wrong: {alarm}"),
-                    "machinectl etcd snapshot from each (-n; a leader hands over first), and compare; take out who \
-                     is wrong (machinectl etcd remove --force, then leave --discard), then machinectl etcd \
-                     alarms disarm --force"
+                    format!("the etcd members' data differs, and etcd cannot determine which member is wrong: {alarm}"),
+                    "run machinectl etcd snapshot for each member (with -n; transfer leadership \
+                     away from the leader first) and compare the snapshots; remove the member \
+                     with the wrong data (machinectl etcd remove --force, then leave --discard), \
+                     then run machinectl etcd alarms disarm --force"
                         .to_owned(),
                 );
                 continue;
             }
             find(
-                format!("{id}, which is no member any more, has left the alarm {alarm}"),
+                format!("the {alarm} alarm of removed etcd member {id} is still active"),
                 "machinectl etcd alarms disarm".to_owned(),
             );
         }
         findings
     }
 
-    /// What its size is worth, and who of its machines may be away. Nothing is wrong with that.
+    /// Returns notes that are not problems: advice on the number of voters, and who holds the
+    /// maintenance lock.
     pub fn advice(&self) -> Vec<String> {
         let held = self
             .maintenance_lock
@@ -204,23 +209,23 @@ impl EtcdSeen {
         let outlive = all.saturating_sub(quorum(all));
         match all {
             0 => Vec::new(),
-            1 => vec!["one voter outlives none that dies: three outlive one".to_owned()],
+            1 => vec!["a single etcd voter tolerates no failure; three voters tolerate one".to_owned()],
             2 => vec![
-                "two voters outlive none that dies, and either's death stops both: add a third"
+                "two etcd voters tolerate no failure, because losing either stops both: add a third"
                     .to_owned(),
             ],
             even if even % 2 == 0 => vec![format!(
-                "{even} voters outlive {outlive}, as {} do: an odd number is better",
+                "{even} etcd voters have a failure tolerance of {outlive}, the same as {} voters: use an odd number",
                 even - 1
             )],
             many if many > 7 => vec![format!(
-                "{many} voters make each write slow: seven are enough"
+                "{many} etcd voters slow down every write: seven are enough"
             )],
             _ => Vec::new(),
         }
     }
 
-    /// Whether it takes no writes for want of room.
+    /// Whether etcd rejects writes because a NOSPACE alarm is active.
     pub fn is_full(&self) -> bool {
         let full = |alarm: &String| alarm == NOSPACE;
         let members = self.members.iter().flat_map(|seen| &seen.alarms);
@@ -228,38 +233,40 @@ impl EtcdSeen {
         members.chain(left).any(full)
     }
 
-    /// Why an alarm should not be taken back yet; none where its cause is gone, or its member.
+    /// Returns why an alarm should not be disarmed yet, or `None` if its cause or its member no
+    /// longer exists.
     pub fn disarm_refused(&self, id: MemberId, alarm: &str) -> Option<String> {
         if id == NOBODY {
             return Some(format!(
-                "{alarm} is about all members, and nothing here can tell that its cause is gone"
+                "the {alarm} alarm concerns all etcd members, and the agent cannot verify that its cause is resolved"
             ));
         }
         let seen = self.members.iter().find(|m| m.member.id == id)?;
         let name = seen.member.shown();
         match (alarm, &seen.told) {
             (NOSPACE, Probe::Seen(told)) if told.has_hardly_room() => Some(format!(
-                "{name}'s database has {} of {} bytes: machinectl etcd defrag first; where that gives too \
-                 little back, a larger quota-backend-bytes",
+                "the database of etcd member {name} uses {} of {} bytes: run machinectl etcd defrag first; if that frees too little, increase quota-backend-bytes",
                 told.db_bytes,
                 told.quota()
             )),
             (NOSPACE, Probe::Seen(_)) => None,
-            (NOSPACE, _) => Some(format!("{name} does not answer")),
+            (NOSPACE, _) => Some(format!("etcd member {name} is not responding")),
             _ => Some(format!(
-                "{name} raises {alarm}, and nothing here can tell that its cause is gone"
+                "etcd member {name} has raised the {alarm} alarm, and the agent cannot verify that its cause is resolved"
             )),
         }
     }
 }
 
-// While CORRUPT is raised etcd writes nothing, and nobody can take a turn: who is to go is taken out from elsewhere.
+// While the CORRUPT alarm is active, etcd accepts no writes and the maintenance lock cannot be
+// acquired. The corrupt member must therefore be removed from another machine.
 fn remedy(alarm: &str, name: &str) -> String {
     match alarm {
         NOSPACE => "machinectl etcd defrag, then machinectl etcd alarms disarm".to_owned(),
         "CORRUPT" => format!(
-            "its data differs from the leader's. Where the leader's is right: machinectl etcd remove {name} \
-             --force, then machinectl etcd leave --discard -n {name}"
+            "this member's data differs from the leader's. If the leader's data is correct, run: \
+             machinectl etcd remove {name} --force, then machinectl etcd leave --discard -n \
+             {name}"
         ),
         _ => format!("machinectl status -n {name}"),
     }

@@ -1,4 +1,4 @@
-//! What rendering must know of the machine beyond its config.
+//! The host facts: properties of the machine that rendering needs in addition to the config.
 
 use std::net::IpAddr;
 
@@ -6,18 +6,19 @@ use ipnet::IpNet;
 use machine_config::Network;
 use serde::{Deserialize, Serialize};
 
-/// Facts of the machine that its config does not say.
+/// Properties of the machine that are detected at run time and are not part of its config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostFacts {
-    /// The node's own address: what etcd and the API server advertise, and the kubelet's node IP.
+    /// The node's primary address. etcd and the API server advertise it, and kubelet uses it as the
+    /// node IP.
     pub node_ip: IpAddr,
-    /// The network interface that has it.
+    /// The network interface that has the node IP.
     #[serde(default)]
     pub interface: Option<String>,
-    /// How large its packets may be, where that is known.
+    /// The MTU of the node IP's interface, if known.
     #[serde(default)]
     pub mtu: Option<u32>,
-    /// The interface that is in the virtual IP's subnet, where that is another one.
+    /// The interface in the virtual IP's subnet, if it differs from the node IP's interface.
     #[serde(default)]
     pub shared_interface: Option<String>,
     /// Every address of the machine that other machines can use.
@@ -25,31 +26,33 @@ pub struct HostFacts {
     /// The subnets that [`HostFacts::interface`] is in.
     #[serde(default)]
     pub subnets: Vec<IpNet>,
-    /// The own addresses of all control planes that this machine has heard of, also in an earlier boot.
+    /// The node IPs of all control planes that this machine has discovered, in this or an earlier
+    /// boot.
     #[serde(default)]
     pub control_planes: Vec<IpAddr>,
-    /// The DNS servers that the machine asks itself, the first first; none where it knows none.
+    /// The DNS servers that the machine uses, in order of preference. Empty if none are known.
     #[serde(default)]
     pub nameservers: Vec<IpAddr>,
     /// The network from the NoCloud seed that the machine had before its first config. Empty if it had none.
     #[serde(skip)]
     pub seed_network: Network,
-    /// The machine's memory in kB, where it is known.
+    /// The machine's memory in kB, if known.
     #[serde(default)]
     pub memory: Option<u64>,
-    /// Whether the kernel was started with arguments of a config.
+    /// Whether the running kernel was booted with arguments from a machine config.
     #[serde(default)]
     pub kernel_arguments: bool,
-    /// Whether pods have swap still, by the config or by one before it.
+    /// Whether swap is still active for pods, because of the current or an earlier config.
     #[serde(default)]
     pub swap: bool,
-    /// systemd-resolved runs, so `/etc/resolv.conf` names its stub on loopback, which is of no use
-    /// inside a pod.
+    /// Whether systemd-resolved is running. If so, `/etc/resolv.conf` points to its loopback stub
+    /// resolver, which pods cannot reach.
     pub resolv_conf_stub: bool,
 }
 
 impl HostFacts {
-    /// Of a machine with one address, of which nothing else is known.
+    /// Returns the facts of a machine that has only this address, with defaults for everything
+    /// else.
     #[must_use]
     pub fn at(node_ip: IpAddr) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! A file that should be on the machine.
+//! Rendered files: the path, mode and content of each file that should exist on the machine.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -8,27 +8,28 @@ use serde::{Serialize, Serializer};
 
 use crate::digest::digest;
 
-/// A file as it should be: whole, never edited in place.
+/// The desired state of one file. The file is always replaced as a whole, never edited in place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RenderedFile {
-    /// Absolute path on the machine.
+    /// The absolute path on the machine.
     pub path: String,
-    /// Permission bits.
+    /// The Unix permission bits.
     pub mode: u32,
-    /// What is in it.
+    /// The file's content, which may be secret.
     pub content: Content,
 }
 
-/// The content of a file: shown to whoever asks for it, or not.
+/// The content of a rendered file, either plain or secret. Secret content is redacted in all
+/// output.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Content {
-    /// May be printed.
+    /// Content that may be printed.
     Plain(Text),
-    /// A key, a token, or something that carries one.
+    /// Content that is or contains a key or token, and must not be printed.
     Secret(Secret),
 }
 
-/// A text that remembers its digest: every look asks for that.
+/// A string that caches its digest, because every reconcile pass needs the digest.
 #[derive(Debug, Clone, Eq)]
 pub struct Text {
     text: String,
@@ -59,7 +60,7 @@ impl PartialEq for Text {
 }
 
 impl RenderedFile {
-    /// Hex SHA-256 of the content.
+    /// Returns the SHA-256 digest of the file's content as hex.
     #[must_use]
     pub fn digest(&self) -> String {
         let anew = || digest(self.content.expose().as_bytes());
@@ -69,7 +70,7 @@ impl RenderedFile {
         }
     }
 
-    /// A file anyone on the machine may read.
+    /// Creates a world-readable file (mode 0644).
     #[must_use]
     pub fn public(path: impl Into<String>, text: impl Into<String>) -> Self {
         Self {
@@ -79,7 +80,7 @@ impl RenderedFile {
         }
     }
 
-    /// A file only root may read, though its text is no secret.
+    /// Creates a root-only file (mode 0600) whose content may still be printed.
     #[must_use]
     pub fn private(path: impl Into<String>, text: impl Into<String>) -> Self {
         Self {
@@ -89,7 +90,7 @@ impl RenderedFile {
         }
     }
 
-    /// A file only root may read and nobody may print.
+    /// Creates a root-only file (mode 0600) whose content is redacted in all output.
     #[must_use]
     pub fn secret(path: impl Into<String>, text: Secret) -> Self {
         Self {
@@ -101,7 +102,8 @@ impl RenderedFile {
 }
 
 impl Content {
-    /// The bytes to write. Whoever prints them has checked that they are not a secret.
+    /// Returns the content to write, even if it is secret. Check [`Self::is_secret`] before
+    /// printing it.
     #[must_use]
     pub fn expose(&self) -> &str {
         match self {
@@ -110,7 +112,7 @@ impl Content {
         }
     }
 
-    /// The text to show: the content itself, or a mark that it is secret.
+    /// Returns the content for display, or a redaction marker if it is secret.
     #[must_use]
     pub fn shown(&self) -> &str {
         match self {
@@ -119,7 +121,7 @@ impl Content {
         }
     }
 
-    /// Whether this must not be printed.
+    /// Whether the content must not be printed.
     #[must_use]
     pub fn is_secret(&self) -> bool {
         matches!(self, Self::Secret(_))

@@ -1,31 +1,33 @@
-//! Try it, prove it, keep it or go back: the one rule for a config, its network, a program's settings, kernel arguments and a version
-//! of the system. Each brings its own evidence, and has its own way back.
+//! The shared rule that decides whether a change on trial is kept or rolled back. It applies to a
+//! config, a network config, a component's settings, kernel arguments and an OS version. Each of
+//! them supplies its own evidence and has its own rollback mechanism.
 
 use std::time::Duration;
 
-/// What one look says of the thing that is tried.
+/// The result of one health check of a change that is on trial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Evidence {
-    /// It does all that it has to.
+    /// All checks pass.
     Works,
-    /// This fails, on the machine itself.
+    /// The described check fails on the machine itself.
     Fails(String),
-    /// This is not heard, which may be the fault of the other side.
+    /// The described dependency is not responding, which may be the other side's fault.
     Silence(String),
 }
 
-/// How a trial ends.
+/// The outcome of a trial: whether the change is kept or rolled back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Keep it.
+    /// The change passed its health checks and is kept.
     Well,
-    /// Go back: it is to blame.
+    /// The change caused the described failure and is rolled back.
     Sick(String),
-    /// Go back, though it may not be to blame.
+    /// The change is rolled back, although it may not have caused the described failure.
     CannotTell(String),
 }
 
-/// From when on each kind of evidence decides.
+/// For each kind of evidence, how long a trial must have lasted before that evidence decides the
+/// result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
     works: Duration,
@@ -34,20 +36,24 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// A minute of health rules out a crash loop. After a power cut, a site's routers may be the last to return.
+    /// The timeouts for a new OS version. One healthy minute rules out a crash loop. Unresponsive
+    /// peers get an hour, because a site's routers may be the last to return after a power cut.
     pub const SYSTEM: Self = Self::seconds(60, 600, 3600);
 
-    /// They are there to change hardware, so silence is soon held against them.
+    /// The timeouts for new kernel arguments. These often change how hardware behaves, so a network
+    /// that does not respond counts against them early.
     pub const KERNEL_ARGUMENTS: Self = Self::seconds(0, 600, 240);
 
-    /// The kernel has to forget first which neighbours answered by the old one. Switches take most of a minute to let a port in, twice
-    /// where it is a bond.
+    /// The timeouts for a new network config. Success counts only after the kernel's neighbour
+    /// cache has dropped the entries from the old config. A switch can take almost a minute to
+    /// enable a port, and twice as long for a bond.
     pub const NETWORK: Self = Self::seconds(50, 240, 240);
 
-    /// kubelet starts a container that ends at once three times within 70 s. A crash loop has lasted long enough when it is seen.
+    /// The timeouts for a component's new settings. kubelet starts a crashing container three times
+    /// within 70 s, so a crash loop that is observed has already lasted long enough to decide.
     pub const SETTINGS: Self = Self::seconds(180, 0, 0);
 
-    /// A config that a person has to confirm within this time.
+    /// Returns the timeouts for a config that an operator must confirm within `timeout`.
     pub const fn confirmation(timeout: Duration) -> Self {
         Self {
             works: Duration::ZERO,
@@ -56,8 +62,9 @@ impl Terms {
         }
     }
 
-    /// An API server with a new minor, which has this time to start: and 90 s for kubelet to hear of its manifest and for the one of before
-    /// to end. It may wait for its turn or for etcd for ever.
+    /// Returns the timeouts for an API server with a new minor version. It gets `start` to become
+    /// ready, plus 90 s for kubelet to notice the manifest and stop the old API server. Waiting for
+    /// the maintenance lock or for etcd never times out.
     pub const fn api_server(start: Duration) -> Self {
         Self {
             works: Duration::ZERO,
@@ -74,7 +81,8 @@ impl Terms {
         }
     }
 
-    /// How long it is until this evidence decides, so long after the trial began.
+    /// Returns the time until this evidence decides the trial, given the time `elapsed` since the
+    /// trial started.
     pub const fn left(self, evidence: &Evidence, passed: Duration) -> Duration {
         let term = match evidence {
             Evidence::Works => self.works,
@@ -84,7 +92,7 @@ impl Terms {
         term.saturating_sub(passed)
     }
 
-    /// The verdict; none while it is too early.
+    /// Returns the trial's result, or `None` if it is too early to decide.
     pub fn judge(self, evidence: &Evidence, passed: Duration) -> Option<Verdict> {
         self.left(evidence, passed)
             .is_zero()

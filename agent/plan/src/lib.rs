@@ -1,6 +1,15 @@
-//! Pure: what should be on a machine, and what to do next to get there.
+//! The planner: computes the desired state of a machine, and the next actions that lead to that
+//! state.
 //!
-//! Nothing here touches a file, a socket, a clock or the environment; see `clippy.toml`.
+//! The main entry points:
+//! - [`desired`] derives files, units, certificates and cluster objects from the config and the
+//!   host facts, using [`render`].
+//! - [`stages`] compares the desired state with an [`observed`] state, and returns a [`verdict`]
+//!   for each stage, with the [`action`]s to run.
+//! - [`rollout`] decides the next step of a cluster-wide upgrade.
+//!
+//! The crate is pure: it does no I/O and reads neither the clock nor the environment, so the same
+//! inputs always give the same plan. `clippy.toml` enforces this.
 
 pub mod action;
 pub mod address;

@@ -1,5 +1,5 @@
-//! Orders that end with the machine going down. The record says what was ordered and no more: `stages/order.rs` plans each step
-//! from what is seen.
+//! Operations that end with the machine going down: reboot, shutdown, upgrade and reset. The record
+//! holds only the request; the `order` stage plans each step from the observed state.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,44 +8,47 @@ use crate::release::Version;
 use crate::reset::Wipe;
 use crate::trial::Works;
 
-/// What is ordered.
+/// The kind of a machine operation, with its parameters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MachineVerb {
-    /// Restart.
+    /// Reboot the machine.
     #[default]
     Reboot,
-    /// Power off.
+    /// Power off the machine.
     Shutdown,
-    /// Restart with the version beside the running one, be it later or earlier.
+    /// Reboot into the version in the inactive slot, which may be newer or older.
     Upgrade {
-        /// Which.
+        /// The OS version to boot.
         version: Version,
-        /// What the machine did when it was ordered, and has to do again.
+        /// What was healthy when the upgrade was requested. The same must be healthy again under
+        /// the new version.
         works: Works,
     },
-    /// Restart, and wipe this.
+    /// Reboot the machine and wipe the selected data.
     Reset(Wipe),
 }
 
-/// One order. A release that changes the format gives the file another name.
+/// The stored record of a requested reboot, shutdown, upgrade or reset. A release that changes this
+/// format must use a different file name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineOrder {
-    /// Identifies it in status, events and the audit log.
+    /// Identifies the operation in status, events and the audit log.
     pub id: String,
-    /// Who gave it.
+    /// The client that requested the operation.
     pub by: String,
-    /// Wall clock, milliseconds since the epoch.
+    /// When the operation was requested, in Unix milliseconds.
     pub ordered_ms: i64,
-    /// What.
+    /// The kind of operation, with its parameters.
     pub verb: MachineVerb,
-    /// Whether neither pods nor etcd are asked.
+    /// Whether to skip the drain and the etcd safety checks.
     pub force: bool,
-    /// How long pods have to leave.
+    /// The drain timeout: how long pods have to stop.
     pub drain_seconds: u32,
-    /// How much longer disruption budgets are waited for. Zero: they hold nothing up.
+    /// How much longer the drain waits for PodDisruptionBudgets. With zero, they do not block the
+    /// operation.
     pub budget_seconds: u32,
-    /// The longest grace period that the drain honours. Zero: the default.
+    /// The longest pod grace period that the drain honours. Zero selects the default.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub max_grace_seconds: u32,
     /// Whether an unreachable API server keeps the machine up, as a refused eviction does.
@@ -59,7 +62,7 @@ pub(crate) fn is_zero(seconds: &u32) -> bool {
 }
 
 impl MachineVerb {
-    /// The word used in ids and events.
+    /// Returns the operation's name, as used in IDs and events.
     pub const fn word(&self) -> &'static str {
         match self {
             Self::Reboot => "reboot",
@@ -69,12 +72,13 @@ impl MachineVerb {
         }
     }
 
-    /// Whether the machine leaves its cluster for good.
+    /// Whether the operation permanently removes the machine from its etcd cluster.
     pub const fn leaves(&self) -> bool {
         matches!(self, Self::Reset(wipe) if wipe.etcd)
     }
 
-    /// What the maintenance lock is taken for, in words that every release reads.
+    /// Returns the purpose to store in the maintenance lock. Only purposes that every release can
+    /// read are used.
     pub const fn purpose(&self) -> Purpose {
         match self {
             Self::Reboot | Self::Upgrade { .. } => Purpose::Reboot,
@@ -83,7 +87,8 @@ impl MachineVerb {
         }
     }
 
-    /// Whether carrying this out does what the other asks for.
+    /// Whether carrying out this operation also satisfies `other`. For example, an upgrade includes
+    /// a reboot.
     pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Upgrade { version, .. }, Self::Upgrade { version: asked, .. }) => {

@@ -1,5 +1,5 @@
-//! The lock that a machine holds while it is away: of those that serve etcd and the API together, one at a time. People
-//! are told whose turn it is.
+//! The maintenance lock, which allows only one control plane at a time to take its etcd member or
+//! API server down. The lock is stored in etcd, and status messages name its holder.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,28 +7,30 @@ use crate::membership::{self, Member, MemberId};
 use crate::observed::Probe;
 use crate::render::rfc3339;
 
-/// Why a machine waits that has just lost sight of the others.
+/// The reason reported by a machine that waits because it lost contact with etcd less than a minute
+/// ago.
 pub const FALTER: &str =
-    "etcd's members do not answer at the moment, and did less than a minute ago";
+    "etcd members stopped responding less than a minute ago";
 
-/// The order of a member that gives back room.
+/// The operation name stored in the lock while an etcd member is being defragmented.
 pub const DEFRAGMENT: &str = "defragment";
 
-/// What a machine needs its turn for.
+/// The reason why a machine holds the maintenance lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Purpose {
-    /// It goes down, and comes back.
+    /// The machine reboots.
     Reboot,
-    /// It goes down, until somebody turns it on.
+    /// The machine powers off, and stays off until someone turns it on.
     Shutdown,
-    /// Its member leaves etcd.
+    /// The machine's etcd member leaves the cluster.
     Leave,
-    /// Its member starts again with other arguments.
+    /// The machine's etcd member restarts with new arguments.
     RestartEtcd,
-    /// Its API server does.
+    /// The machine's API server restarts with new arguments.
     RestartApiServer,
-    /// What only a later release knows: whose turn it is, and when it ends, is told by the rest.
+    /// A purpose written by a newer release. The lock's other fields still identify the holder and
+    /// determine when the lock is released.
     #[serde(other)]
     Other,
 }
@@ -41,11 +43,11 @@ impl Purpose {
             Self::Leave => "to leave etcd",
             Self::RestartEtcd => "to restart etcd",
             Self::RestartApiServer => "to restart its API server",
-            Self::Other => "for what a later release does",
+            Self::Other => "for an operation that this agent version does not know",
         }
     }
 
-    /// The word used in ids.
+    /// Returns the purpose as a kebab-case identifier, for use in ids.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Reboot => "reboot",
@@ -57,7 +59,8 @@ impl Purpose {
         }
     }
 
-    /// Whether it is kubelet that does it, some time after it was told by a manifest.
+    /// Whether the purpose is a static pod restart, which kubelet carries out some time after the
+    /// manifest changes.
     pub const fn restarts(self) -> bool {
         matches!(self, Self::RestartEtcd | Self::RestartApiServer)
     }
@@ -69,36 +72,36 @@ impl std::fmt::Display for Purpose {
     }
 }
 
-/// One machine's turn, as etcd keeps it for all.
+/// The maintenance lock record, stored in etcd and shared by all machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MaintenanceLock {
-    /// Format of this record: 1.
+    /// The format version of this record, currently 1.
     pub version: u32,
-    /// The machine's name, for people.
+    /// The name of the machine that holds the lock, for messages.
     pub holder: String,
-    /// Whose it is: who is not listed any more has none.
+    /// The holder's etcd member ID. The lock counts as free once this member is removed from etcd.
     pub member: MemberId,
-    /// For what.
+    /// The reason why the lock was acquired.
     pub purpose: Purpose,
-    /// The boot in which it was taken.
+    /// The ID of the boot in which the holder acquired the lock.
     pub boot: String,
-    /// When, by the holder's clock, in Unix seconds.
+    /// When the lock was acquired, in Unix seconds by the holder's clock.
     pub since: i64,
-    /// By which order.
+    /// The operation for which the lock was acquired, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<String>,
 }
 
 impl MaintenanceLock {
-    /// The format's version.
+    /// The format version that this agent reads and writes.
     pub const VERSION: u32 = 1;
 
-    /// As it is kept.
+    /// Serializes the lock to the JSON that is stored in etcd.
     pub fn written(&self) -> Result<Vec<u8>, String> {
         serde_json::to_vec(self).map_err(|e| e.to_string())
     }
 
-    /// Of what is kept.
+    /// Parses the JSON that is stored in etcd. Fails on an unknown format version.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Format {
@@ -108,13 +111,14 @@ impl MaintenanceLock {
         match format.version {
             Self::VERSION => serde_json::from_slice(bytes).map_err(|e| e.to_string()),
             other => Err(format!(
-                "its version is {other}, this agent knows {}",
+                "the lock record has format version {other}, but this agent supports only version {}",
                 Self::VERSION
             )),
         }
     }
 
-    /// For what it was taken. A member that gives back room answers as little as one that restarts.
+    /// Describes why the lock is held, such as "to reboot". Defragmentation needs the lock because
+    /// the etcd member is as unavailable as during a restart.
     pub fn what_for(&self) -> &'static str {
         match self.order.as_deref() {
             Some(DEFRAGMENT) => "to defragment etcd",
@@ -122,54 +126,54 @@ impl MaintenanceLock {
         }
     }
 
-    /// Who has it, for what and since when.
+    /// Returns a message that states who holds the lock, why, and since when.
     pub fn held(&self) -> String {
         let since = u64::try_from(self.since).unwrap_or_default();
         let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(since);
         format!(
-            "{} holds the maintenance lock, {}, since {}: one control plane at a time",
+            "{} holds the maintenance lock, {}, since {}: only one control plane may be down at a time",
             self.holder,
             self.what_for(),
             rfc3339(since)
         )
     }
 
-    /// What whoever waits for it can do.
+    /// Returns a hint for an operator who is waiting for the lock.
     pub fn next_step(&self) -> String {
         let name = &self.holder;
         format!(
-            "machinectl status -n {name} says what it waits for; if it is gone for good: machinectl etcd \
-             remove {name}"
+            "machinectl status -n {name} shows what the lock holder is waiting for; if that machine is permanently gone, run: machinectl etcd remove {name}"
         )
     }
 }
 
-/// A turn, and what tells it from any other that was or will be.
+/// The maintenance lock as read from etcd, with the revision that distinguishes it from any earlier
+/// or later lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LockSeen {
-    /// What is kept.
+    /// The stored lock record.
     #[serde(rename = "turn")]
     pub maintenance_lock: MaintenanceLock,
-    /// etcd's revision of it.
+    /// The etcd revision of the lock's key.
     pub revision: i64,
 }
 
-/// What another's turn, or none, means for a machine.
+/// The state of the maintenance lock from one machine's point of view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stand<'a> {
-    /// Nobody else has to do with it: it has no vote, or the only one.
+    /// The machine needs no lock, because its etcd member is not a voter or is the only voter.
     NotNeeded,
-    /// It has its turn.
+    /// This machine holds the lock.
     Ours(&'a LockSeen),
-    /// Nobody has one, or only who is no member any more.
+    /// The lock is free. Contains the stale lock if its holder is no longer an etcd member.
     Free(Option<&'a LockSeen>),
-    /// Another machine has it.
+    /// Another machine holds the lock.
     Held(&'a MaintenanceLock),
-    /// It cannot be told.
+    /// The lock cannot be read, for the given reason.
     Unknown(&'a str),
 }
 
-/// Where the machine with this member stands.
+/// Returns the state of the maintenance lock for the machine whose etcd member is `own`.
 pub fn stand<'a>(
     members: &[Member],
     own: MemberId,
@@ -190,24 +194,24 @@ pub fn stand<'a>(
     }
 }
 
-/// Why this machine may not be away.
+/// The reason why this machine must not go down now.
 #[derive(Debug)]
 pub enum MustStay {
     /// etcd would lose its quorum.
     Needed {
-        /// With the numbers.
+        /// The explanation, including the voter counts.
         why: String,
-        /// Whether a member does not answer.
+        /// Whether any etcd member is not responding.
         others_silent: bool,
     },
-    /// Another has the turn.
+    /// Another machine holds the maintenance lock.
     Waits(String),
-    /// At the moment it cannot be told.
+    /// The maintenance lock cannot be read at the moment.
     Unclear(String),
 }
 
 impl MustStay {
-    /// Whether it may be over in a moment.
+    /// Whether the cause may be temporary, so that a prompt retry could succeed.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Needed { others_silent, .. } => *others_silent,
@@ -216,14 +220,15 @@ impl MustStay {
         }
     }
 
-    /// In words.
+    /// Returns the explanation for the operator.
     pub fn why(self) -> String {
         let (Self::Needed { why, .. } | Self::Waits(why) | Self::Unclear(why)) = self;
         why
     }
 }
 
-/// Where this machine stands, unless the others could not do without it or it is another's turn.
+/// Checks that this machine may go down, and returns the lock status. Fails if etcd would lose its
+/// quorum, or if the maintenance lock is held by another machine or is unreadable.
 pub fn may_be_missed<'a>(
     own: MemberId,
     members: &[Member],
@@ -250,7 +255,8 @@ pub fn may_be_missed<'a>(
     }
 }
 
-/// What a machine's turn is for from now on. Who is about to leave is, whatever else it is told meanwhile.
+/// Returns the purpose to store in this machine's lock. If the machine already holds the lock in
+/// order to leave etcd, that purpose overrides `wanted`.
 pub fn purpose(wanted: Purpose, own: MemberId, over: Option<&LockSeen>) -> Purpose {
     let leaves = |seen: &LockSeen| {
         seen.maintenance_lock.member == own && seen.maintenance_lock.purpose == Purpose::Leave
@@ -262,8 +268,9 @@ pub fn purpose(wanted: Purpose, own: MemberId, over: Option<&LockSeen>) -> Purpo
     }
 }
 
-/// Why this member must not be removed while another has its turn to leave, and may be gone at the next
-/// moment: what is left without both has to be a quorum. None where it may, or where nobody leaves.
+/// Returns why etcd member `id` must not be removed while another member holds the lock in order to
+/// leave. That member may disappear at any moment, so the rest must form a quorum without both.
+/// Returns `None` if the removal is safe or no other member is leaving.
 pub fn removal_refused(
     members: &[Member],
     id: MemberId,
@@ -287,7 +294,7 @@ pub fn removal_refused(
     Some(format!("{}, and {why}", leaver.held()))
 }
 
-/// Whether a turn that is taken is the taker's already.
+/// Whether acquiring `maintenance_lock` only renews a lock that the same etcd member already holds.
 pub fn renews(maintenance_lock: &MaintenanceLock, over: Option<&LockSeen>) -> bool {
     over.is_some_and(|seen| seen.maintenance_lock.member == maintenance_lock.member)
 }

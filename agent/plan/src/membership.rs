@@ -1,4 +1,5 @@
-//! etcd's members, and what this machine remembers of having become one.
+//! etcd members, this machine's stored membership, and the quorum checks that guard membership
+//! changes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::observed::Probe;
 
-/// A member's id. Written as etcd's own tools write it: hexadecimal.
+/// An etcd member ID, formatted in hexadecimal as etcd's tools do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
@@ -41,26 +42,26 @@ impl<'de> Deserialize<'de> for MemberId {
     }
 }
 
-/// A member as the cluster lists it.
+/// An entry of etcd's member list, with the result of querying that member.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Member {
-    /// Given by the cluster, never twice.
+    /// The member ID, which the cluster assigns and never reuses.
     pub id: MemberId,
-    /// Empty until it has started once.
+    /// The member's name. It is empty until the member has started for the first time.
     pub name: String,
-    /// Where other members reach it.
+    /// The URLs at which other members reach this member.
     pub peer_urls: Vec<String>,
-    /// It follows without a vote.
+    /// Whether the member is a learner, which replicates data but does not vote.
     pub learner: bool,
-    /// It leads, by its own account or another member's.
+    /// Whether the member is the leader, as reported by itself or by another member.
     pub leader: bool,
-    /// Its own answer: how far it has applied the log. `Absent` is that another member answers at its
-    /// address.
+    /// The applied Raft index that the member reports. `Absent` means that a different member
+    /// responds at its address.
     pub applied: Probe<u64>,
 }
 
 impl Member {
-    /// Its name, or where it is expected while it has none.
+    /// Returns the member's name, or its peer URL if it has no name yet.
     pub fn shown(&self) -> &str {
         match self.peer_urls.first() {
             Some(url) if self.name.is_empty() => url,
@@ -68,28 +69,29 @@ impl Member {
         }
     }
 
-    /// The address of its machine, where that is no name.
+    /// Returns the IP address in the member's peer URLs, or `None` if they use host names.
     pub fn address(&self) -> Option<IpAddr> {
         self.peer_urls.iter().find_map(|url| address_of(url))
     }
 
-    /// Whether it answers.
+    /// Whether the member responded to the status query.
     pub const fn answers(&self) -> bool {
         matches!(self.applied, Probe::Seen(_))
     }
 
-    /// Whether a member of another cluster answers in its place: one that was recovered there.
+    /// Whether a member of another cluster responds at this member's address, as happens after a
+    /// recovery on that machine.
     pub const fn is_superseded(&self) -> bool {
         matches!(self.applied, Probe::Absent)
     }
 }
 
-/// Entries of the log that a copy may be behind the others: some seconds of a busy cluster. One that was away for
-/// longer has yet to catch up.
+/// The number of Raft log entries by which a snapshot's source may lag behind the other members.
+/// This is a few seconds in a busy cluster; a member that was down for longer must catch up first.
 const BEHIND: u64 = 1000;
 
-/// Whose data to copy: of a voter that answers, one that does not lead if there is one, and of those the one at
-/// `own_url` before who has come furthest.
+/// Chooses the responding voter to take a snapshot from. Prefers followers over the leader, then
+/// the member at `own_url` unless it lags behind, then the member with the highest applied index.
 pub fn to_copy<'a>(members: &'a [Member], own_url: Option<&str>) -> Option<&'a Member> {
     let may: Vec<_> = members
         .iter()
@@ -105,40 +107,42 @@ pub fn to_copy<'a>(members: &'a [Member], own_url: Option<&str>) -> Option<&'a M
     may.iter().max_by_key(better).copied()
 }
 
-/// The address in a peer URL, where that is no name.
+/// Returns the IP address in an etcd peer URL, or `None` if the URL uses a host name.
 pub fn address_of(peer_url: &str) -> Option<IpAddr> {
     let at: SocketAddr = peer_url.strip_prefix("https://")?.parse().ok()?;
     Some(at.ip())
 }
 
-/// What a member keeps of its cluster. Durable before its etcd is started: how etcd is
-/// told to begin must be the same until it has begun.
+/// This machine's stored record of its etcd membership. It is written durably before etcd starts,
+/// because etcd's initial cluster settings must not change until its first start has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// Format of this record: 1.
+    /// The format version of this record, currently 1.
     pub version: u32,
-    /// As what the cluster knows this machine.
+    /// This machine's etcd member ID.
     pub id: MemberId,
-    /// Name and peer URL of every member when this one was added, itself among them.
+    /// The name and peer URL of every member, including this one, at the time when this member was
+    /// added.
     pub initial_cluster: Vec<(String, String)>,
-    /// Whether it was seen with a vote.
+    /// Whether the member has been observed as a voter.
     pub voter: bool,
-    /// Until then: in which boot it was added. Only in that one is it known that etcd begins for the
-    /// first time.
+    /// The ID of the boot in which the member was added, kept until it becomes a voter. Only during
+    /// that boot is it certain that etcd starts for the first time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<String>,
 }
 
 impl Membership {
-    /// The format's version.
+    /// The format version that this agent reads and writes.
     pub const VERSION: u32 = 1;
 
-    /// Of a member in this list: one that was just added, or the first.
+    /// Builds the record of member `id` from the member list. The member is either newly added or
+    /// the cluster's first member.
     pub fn of(members: &[Member], id: MemberId, name: &str, voter: bool) -> Self {
         let named = members.iter().flat_map(|member| {
             let name = match member.name.as_str() {
                 _ if member.id == id => name.to_owned(),
-                // etcd tells members apart by their addresses here, but wants a name.
+                // etcd matches the initial members by peer URL, but still requires a name for each.
                 "" => member.id.to_string(),
                 known => known.to_owned(),
             };
@@ -154,7 +158,7 @@ impl Membership {
         }
     }
 
-    /// The same, of one that was added in this boot.
+    /// Returns the record with `boot` stored as the boot in which the member was added.
     #[must_use]
     pub fn added_in(self, boot: &str) -> Self {
         Self {
@@ -163,8 +167,8 @@ impl Membership {
         }
     }
 
-    /// Whether the cluster still has the members that etcd would be told of: it
-    /// does not begin with others.
+    /// Whether the stored initial cluster still matches the member list. etcd refuses to start for
+    /// the first time if they differ.
     pub fn fits(&self, members: &[Member]) -> bool {
         let told: BTreeSet<&String> = self.initial_cluster.iter().map(|(_, url)| url).collect();
         let are: BTreeSet<&String> = members.iter().flat_map(|m| &m.peer_urls).collect();
@@ -172,25 +176,26 @@ impl Membership {
     }
 }
 
-/// How many of so many voters have to agree.
+/// Returns the number of voters that form a quorum.
 pub const fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Voters in all, and those that answer.
+/// Returns the total number of voters and the number of voters that respond.
 pub fn voters(members: &[Member]) -> (usize, usize) {
     let voters = || members.iter().filter(|member| !member.learner);
     (voters().count(), voters().filter(|m| m.answers()).count())
 }
 
-/// Why the cluster would not outlive this member's removal; none where it would. The rule of etcd's
-/// strict reconfiguration check and of Cluster API's control plane, asked before etcd is.
+/// Returns why the cluster would not survive removing this member, or `None` if the removal is
+/// safe. This applies the rule of etcd's strict reconfiguration check and of Cluster API's control
+/// plane before etcd receives the request.
 pub fn removal_refused(members: &[Member], id: MemberId) -> Option<String> {
     let gone = members.iter().find(|member| member.id == id)?;
     let (now, answering) = voters(members);
     if answering < quorum(now) {
         return Some(format!(
-            "of {now} voters {answering} answer, and without {} nothing can be changed",
+            "only {answering} of {now} etcd voters respond, and a membership change needs a quorum of {}",
             quorum(now)
         ));
     }
@@ -200,19 +205,19 @@ pub fn removal_refused(members: &[Member], id: MemberId) -> Option<String> {
     let rest: Vec<Member> = members.iter().filter(|m| m.id != id).cloned().collect();
     let (count, answer) = voters(&rest);
     if count == 0 {
-        return Some(format!("{} is the only voter", gone.shown()));
+        return Some(format!("{} is the only etcd voter", gone.shown()));
     }
     let need = quorum(count);
     (answer < need).then(|| {
         format!(
-            "without {} there are {count} voters of which {answer} answer, and {need} are needed",
+            "without {}, only {answer} of the remaining {count} etcd voters respond, and a quorum needs {need}",
             gone.shown()
         )
     })
 }
 
-/// Why etcd would not go on while this member is away; none where it would, or where the member has
-/// no vote or is the only one: then nobody else depends on it.
+/// Returns why etcd would lose its quorum while this member is down, or `None` if it would not.
+/// Also returns `None` for a learner or a sole voter, because no other member depends on them.
 pub fn absence_refused(members: &[Member], id: MemberId) -> Option<String> {
     let away = members.iter().find(|member| member.id == id)?;
     let (count, answer) = voters(members);
@@ -223,14 +228,15 @@ pub fn absence_refused(members: &[Member], id: MemberId) -> Option<String> {
     let need = quorum(count);
     (left < need).then(|| {
         format!(
-            "without {} only {left} of etcd's {count} voters would answer, and {need} are needed",
+            "without {}, only {left} of {count} etcd voters would respond, and a quorum needs {need}",
             away.shown()
         )
     })
 }
 
-/// Why this member's data must not be discarded; none where it may. Until the machine has joined again the
-/// member is a voter that is silent. A learner that answers may have its vote at the next moment.
+/// Returns why this member's data must not be discarded, or `None` if it is safe. Until the machine
+/// rejoins, the member counts as a voter that is down. A responding learner counts as a voter,
+/// because it may be promoted at any moment.
 pub fn discard_refused(members: &[Member], id: MemberId) -> Option<String> {
     let promoted = |member: &Member| Member {
         learner: member.learner && !(member.id == id && member.answers()),
@@ -240,9 +246,11 @@ pub fn discard_refused(members: &[Member], id: MemberId) -> Option<String> {
     removal_refused(&members, id).or_else(|| absence_refused(&members, id))
 }
 
-/// Why a member must not be restarted with other arguments; none where it may. As for its absence, but of
-/// two voters each is the quorum at all times: who waited for another would wait for ever. While both
-/// answer, the cluster goes without for as long as the restart takes, like a single one's.
+/// Returns why this member must not be restarted with new arguments, or `None` if it is safe.
+///
+/// The rule is that of [`downtime_refusal`], except with two responding voters. There, the quorum
+/// always needs both, so waiting would never end. The restart is allowed, and the cluster is
+/// unavailable meanwhile, like a single-member cluster.
 pub fn restart_refused(members: &[Member], id: MemberId) -> Option<String> {
     match voters(members) {
         (2, 2) => None,
@@ -250,21 +258,24 @@ pub fn restart_refused(members: &[Member], id: MemberId) -> Option<String> {
     }
 }
 
-/// Why the cluster should get no further voter now; none where it may. Until the new one is there it
-/// is one more that is silent: those that answer must be a quorum of all, or one of one.
+/// Returns why no voter should be added now, or `None` if it is safe. The new member counts as down
+/// until it starts, so the responding voters must form a quorum of the enlarged cluster. A healthy
+/// single-member cluster is exempt.
 pub fn addition_refused(members: &[Member]) -> Option<String> {
     let (count, answer) = voters(members);
     let need = quorum(count + 1);
     (answer < need && (count, answer) != (1, 1)).then(|| {
-        format!("only {answer} of {count} voters answer, and with one more {need} are needed")
+        format!("only {answer} of {count} etcd voters respond, and with one more voter a quorum needs {need}")
     })
 }
 
-/// Whether a learner has caught up so far that etcd gives it a vote: nine tenths of the way.
+/// Whether a learner has reached 90% of the voters' highest applied index, which etcd requires for
+/// promotion.
 pub fn in_sync(members: &[Member], id: MemberId) -> bool {
     let applied = |m: &Member| m.applied.seen().copied();
     let own = members.iter().find(|m| m.id == id).and_then(applied);
-    // Where no voter tells how far it is, a learner is not as far as itself.
+    // Compare with voters only. Otherwise, if no voter responds, the learner would be compared with
+    // itself.
     let voters = members.iter().filter(|m| !m.learner);
     let most = voters.filter_map(applied).max();
     matches!((own, most), (Some(own), Some(most))

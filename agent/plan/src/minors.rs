@@ -1,5 +1,8 @@
-//! Which minors of Kubernetes and etcd a machine runs. An image may have several; a machine that has been in a cluster keeps those that it
-//! ran, whatever image and config say later, until a rollout raises them one part after the other (docs/decisions/0025).
+//! Determines which minor versions of Kubernetes and etcd a machine runs.
+//!
+//! An image may bundle several minor versions. Once a machine has been in a cluster, it keeps the
+//! minor versions that it ran, regardless of later images and configs, until a rollout upgrades
+//! them one component at a time (docs/decisions/0025).
 
 mod copy;
 mod image;

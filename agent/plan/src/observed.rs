@@ -1,4 +1,4 @@
-//! All that one look can see.
+//! The observed state: everything that one reconcile pass reads from the machine and its cluster.
 
 mod etcd;
 mod host;
@@ -17,17 +17,17 @@ pub use orders::{Drain, OpenOrder, OrdersSeen, Restored, Retire};
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(tag = "probe", content = "value", rename_all = "kebab-case")]
 pub enum Probe<T> {
-    /// It is there, and this is it.
+    /// The probe found this value.
     Seen(T),
-    /// It is certainly not there.
+    /// The probed object is known not to exist.
     #[default]
     Absent,
-    /// Nothing is known, for this reason.
+    /// The probe failed for this reason, so the state is unknown.
     Unreadable(String),
 }
 
 impl<T> Probe<T> {
-    /// The value, if seen.
+    /// Returns the value if the probe found one.
     pub const fn seen(&self) -> Option<&T> {
         match self {
             Self::Seen(value) => Some(value),
@@ -36,40 +36,45 @@ impl<T> Probe<T> {
     }
 }
 
-/// One look at the machine. As JSON it is one flat object, whose keys other programs read.
+/// The state of the machine and its cluster, as observed in one reconcile pass. It serializes to
+/// one flat JSON object, whose keys other programs depend on.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Observed {
-    /// The machine itself: its addresses, files and units.
+    /// The state of the host, including its addresses, files and units.
     #[serde(flatten)]
     pub host: HostSeen,
-    /// This machine's member of etcd, and what its cluster says.
+    /// The state of this machine's etcd member and of the etcd cluster.
     #[serde(flatten)]
     pub etcd: EtcdSeen,
-    /// Kubernetes: its programs on this machine, and what its API says.
+    /// The state of the Kubernetes components on this machine, and the objects read from the API
+    /// server.
     #[serde(flatten)]
     pub kube: KubeSeen,
-    /// What people have ordered, and how far it is.
+    /// The operations that operators have requested, and their progress.
     #[serde(flatten)]
     pub orders: OrdersSeen,
 }
 
 impl Observed {
-    /// Whether etcd's leader, who could be this machine's member at any time, should be another's.
+    /// Whether this machine holds the virtual IP in a cluster of three or more etcd members. If so,
+    /// another member should be the etcd leader.
     pub fn may_lead_where_the_virtual_ip_is(&self) -> bool {
-        // Fewer do not outlive a loss: then it does not matter who led.
+        // A smaller cluster does not survive the loss of a member, so it does not matter which
+        // member leads.
         let enough = |members: &Vec<Member>| members.len() >= 3;
         self.host.holds_virtual_ip && self.etcd.members.seen().is_some_and(enough)
     }
 
-    /// Whether etcd's member with this id answered this look with a vote, among others, or the last ones that
-    /// did were heard less than a minute before. A learner answers nobody, and nobody misses it.
+    /// Whether member `own` responded in this pass as a voter in a cluster with other members, or
+    /// the members stopped responding less than a minute ago. A learner does not count, because it
+    /// serves no clients and the quorum does not need it.
     pub fn heard_lately(&self, own: MemberId) -> bool {
         let votes = |m: &Member| m.id == own && !m.learner && m.answers();
         let listed = |all: &Vec<Member>| all.len() > 1 && all.iter().any(votes);
         self.etcd.quorum_recently_lost || self.etcd.members.seen().is_some_and(listed)
     }
 
-    /// Whether a file has this content and mode.
+    /// Whether the file at `path` was observed with this digest and mode.
     pub fn has_file(&self, path: &str, digest: &str, mode: u32) -> bool {
         let seen = self.host.files.get(path).and_then(Probe::seen);
         seen.is_some_and(|f| f.digest == digest && f.mode == mode)

@@ -1,68 +1,72 @@
-//! Orders about this machine's member of etcd: one-shot, from a person, in the ledger before anything
-//! is done about them.
+//! Operations on this machine's etcd member: recover, leave and discard. An operator requests each
+//! one, it is stored in the ledger before any action is taken, and it runs only once.
 
 use serde::{Deserialize, Serialize};
 
-/// Where the data comes from that a cluster is made of again.
+/// The data from which an etcd cluster is recovered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RecoverySource {
-    /// A snapshot that was sent, with its digest at its end.
+    /// An uploaded snapshot file, which ends with its own checksum.
     Snapshot {
-        /// Hex SHA-256 of the whole file.
+        /// The SHA-256 digest of the whole file, as hex.
         sha256: String,
     },
-    /// What this machine's own member has.
+    /// The existing data of this machine's etcd member.
     Data,
-    /// What an earlier order has set aside here.
+    /// The data that an earlier operation set aside on this machine.
     Aside {
-        /// Its id.
+        /// The ID of the operation that set the data aside.
         order: String,
     },
 }
 
-/// What is ordered.
+/// The kind of an etcd operation, with its parameters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EtcdVerb {
-    /// Make a new cluster of old data, with this machine as its only member.
+    /// Create a new cluster from existing data, with this machine as its only member.
     Recover(RecoverySource),
-    /// Take this machine's member out of its cluster, and stay out.
+    /// Remove this machine's member from the cluster, and do not rejoin.
     Leave,
-    /// Set this machine's data aside, and join anew.
+    /// Set this machine's etcd data aside, and rejoin the cluster as a new member.
     Discard,
 }
 
-/// One order. The last one stays on record.
+/// The stored record of a requested etcd operation. The most recent record is kept after it
+/// completes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdOrder {
-    /// Format of this record: 1.
+    /// The format version of this record, currently 1.
     pub version: u32,
-    /// Identifies it in events, in the audit log and in the names of what it sets aside.
+    /// Identifies the operation in events, in the audit log, and in the name of the data directory
+    /// that it sets aside.
     pub id: String,
-    /// Who gave it.
+    /// The client that requested the operation.
     pub by: String,
-    /// Wall clock, milliseconds since the epoch.
+    /// When the operation was requested, in Unix milliseconds.
     pub ordered_ms: i64,
-    /// What.
+    /// The kind of operation, with its parameters.
     pub verb: EtcdVerb,
-    /// The boot in which a recovery was ordered, until it is done; empty on other orders.
+    /// The ID of the boot in which a recovery was requested, kept until the recovery is done. Empty
+    /// for other operations.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub boot: String,
-    /// Whether a cluster that lives is no reason against it.
+    /// Whether to proceed even if the etcd cluster is still working.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
-    /// Whether it was carried out: never acted on again, whatever is lost.
+    /// Whether the operation has completed. A completed operation never runs again, even if data is
+    /// lost later.
     pub done: bool,
 }
 
 impl EtcdOrder {
-    /// The format's version.
+    /// The format version that this agent reads and writes.
     pub const VERSION: u32 = 1;
 }
 
 impl EtcdVerb {
-    /// The word used in ids.
+    /// Returns the operation's name, as used in operation IDs.
     pub const fn word(&self) -> &'static str {
         match self {
             Self::Recover(_) => "recover",

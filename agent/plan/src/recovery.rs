@@ -1,32 +1,34 @@
-//! Whether a cluster may be made again of old data, and what that would mean.
+//! Preflight checks for etcd disaster recovery: whether the cluster may be recreated from old data,
+//! and what the consequences would be.
 
 use crate::etcd_health::EtcdSeen;
 use crate::membership::{MemberId, quorum, voters};
 use crate::observed::Probe;
 use crate::order::RecoverySource;
 
-/// What is known before anything is done.
+/// The facts that are gathered before an etcd recovery, to check and explain it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Survey {
-    /// This machine's name.
+    /// This machine's hostname.
     pub name: String,
-    /// Where this machine's member is, or would be.
+    /// The peer URL that this machine's etcd member has or would have.
     pub peer_url: String,
-    /// Its member's id, if one is remembered.
+    /// This machine's etcd member ID, if a membership is stored.
     pub own: Option<MemberId>,
-    /// etcd, as far as it answers.
+    /// The state of the etcd cluster, as far as its members respond.
     pub etcd: EtcdSeen,
-    /// Whether etcd has data here.
+    /// Whether this machine has etcd data.
     pub data: Probe<()>,
-    /// The orders whose data is aside here, the newest last.
+    /// The IDs of the operations that set etcd data aside on this machine, oldest first.
     pub aside: Vec<String>,
-    /// Whether an API server of this cluster answers where this machine knows of no member.
+    /// Whether an API server responds at the cluster endpoint although this machine knows of no
+    /// etcd member.
     pub endpoint_answers: bool,
-    /// API servers run on other machines, which go on meanwhile.
+    /// Whether the API servers run on other machines, and so keep running during the recovery.
     pub api_elsewhere: bool,
-    /// A bootstrap that is going on.
+    /// Whether a bootstrap is in progress.
     pub bootstrapping: bool,
-    /// The API servers' authority: SHA-256 of its public key, hexadecimal.
+    /// The SHA-256 digest of the Kubernetes CA's public key, as hex.
     pub authority: Option<String>,
 }
 
@@ -39,20 +41,20 @@ impl Survey {
         self.etcd.members.iter().filter(|m| !self.is_own(m))
     }
 
-    /// Why nothing may be done, whatever is said; none where it may.
+    /// Returns why the recovery is impossible even with `--force`, or `None` if it is possible.
     pub fn forbidden(&self, from: &RecoverySource) -> Option<String> {
         if self.bootstrapping {
-            return Some("this machine is making a cluster by order: wait for that".to_owned());
+            return Some("this machine is bootstrapping a cluster: wait until the bootstrap has finished".to_owned());
         }
         match (from, &self.data) {
             (RecoverySource::Data, Probe::Absent) => {
                 Some("etcd has no data on this machine: recover from a snapshot".to_owned())
             }
             (RecoverySource::Data, Probe::Unreadable(why)) => {
-                Some(format!("cannot tell whether etcd has data here: {why}"))
+                Some(format!("cannot determine whether this machine has etcd data: {why}"))
             }
             (RecoverySource::Aside { order }, _) if !self.aside.contains(order) => Some(format!(
-                "nothing that {order} has set aside is on this machine; there is: {}",
+                "this machine has no etcd data that {order} set aside; available: {}",
                 self.shown_aside()
             )),
             _ => None,
@@ -66,30 +68,33 @@ impl Survey {
         }
     }
 
-    /// Why it should not be done: a cluster that lives, or may live again. None where it should.
+    /// Returns why the recovery is unsafe, or `None` if it is safe. It is unsafe if the cluster
+    /// still works or may work again. `--force` overrides this check.
     pub fn refused(&self, from: &RecoverySource) -> Option<String> {
         let (all, answer) = voters(&self.etcd.listed());
         let alone = self.others().next().is_none();
-        // Who was recovered from the wrong copy serves by now, and is to go back all the same.
+        // A member that was recovered from the wrong backup is serving again, but must still be
+        // able to return to the data that it set aside.
         let goes_back = matches!(from, RecoverySource::Aside { .. }) && alone;
         if self.etcd.read == Probe::Seen(()) && !goes_back {
             let mistake = match from {
                 RecoverySource::Snapshot { .. } if alone => {
                     return Some(format!(
-                        "etcd serves here, and nothing is lost. To undo a mistake with an older copy, say it again with \
-                         --force: what {} has now is set aside, and --from-backup brings it back",
+                        "etcd is serving on this machine, and no data is lost. To undo a mistake \
+                         by restoring an older snapshot, repeat the command with --force: the \
+                         current data of {} is set aside, and --from-backup restores it",
                         self.name
                     ));
                 }
                 RecoverySource::Snapshot { .. } => {
-                    ". To undo a mistake with an older copy, shut every other member down first"
+                    ". To undo a mistake by restoring an older snapshot, shut down every other etcd member first"
                 }
                 _ => "",
             };
             return Some(format!(
-                "etcd has its quorum: of {all} voters {answer} answer, and {} are needed. Members that \
-                 are gone are taken out (machinectl etcd remove NAME), machines that lost their disk \
-                 join by themselves{mistake}",
+                "etcd has a quorum and needs no recovery: {answer} of {all} voters respond, and a \
+                 quorum needs {}. Remove members that are permanently gone with machinectl etcd \
+                 remove NAME; machines that lost their disk rejoin automatically{mistake}",
                 quorum(all)
             ));
         }
@@ -100,26 +105,27 @@ impl Survey {
             .collect();
         if !alive.is_empty() {
             return Some(format!(
-                "{} still answers: of {all} voters {answer} answer, and with {} etcd serves again by \
-                 itself. Bring the others up, or shut every other member down first",
+                "other etcd members still respond ({}): {answer} of {all} voters respond, and \
+                 etcd recovers automatically once {} do. Start the remaining members, or shut \
+                 down every other member first",
                 alive.join(", "),
                 quorum(all)
             ));
         }
         self.endpoint_answers.then(|| {
-            "an API server answers at the cluster's endpoint: a cluster is there, and this machine \
-             would make a second one"
+            "an API server responds at the cluster endpoint: a cluster already exists, and recovering this machine would create a second cluster"
                 .to_owned()
         })
     }
 
-    /// Whether a snapshot is of another cluster. `authorities`: whose clients it would have, where that is known.
+    /// Whether a snapshot belongs to another cluster. `snapshot_cas` holds the key digests of the
+    /// client CAs found in the snapshot, and is empty if they are unknown.
     pub fn is_anothers(&self, authorities: &[String]) -> bool {
         let own = |own| !authorities.is_empty() && !authorities.contains(own);
         self.authority.as_ref().is_some_and(own)
     }
 
-    /// What it means, line by line.
+    /// Explains the state of etcd and the consequences of the recovery, one statement per line.
     pub fn explained(&self, from: &RecoverySource) -> Vec<String> {
         let mut lines = Vec::new();
         for seen in &self.etcd.members {
@@ -130,11 +136,11 @@ impl Survey {
             };
             let state = match &seen.told {
                 Probe::Seen(told) => format!(
-                    "answers: term {}, index {}, {} bytes",
+                    "responds: term {}, index {}, {} bytes",
                     told.raft_term, told.raft_index, told.db_bytes
                 ),
-                Probe::Unreadable(why) => format!("does not answer: {why}"),
-                Probe::Absent => "is of another cluster".to_owned(),
+                Probe::Unreadable(why) => format!("is not responding: {why}"),
+                Probe::Absent => "belongs to another cluster".to_owned(),
             };
             lines.push(format!("member {}{whose} {state}", seen.member.shown()));
         }
@@ -143,49 +149,47 @@ impl Survey {
             Some(((told.raft_term, told.raft_index), m.member.shown()))
         });
         if let Some((_, name)) = furthest.max_by_key(|(far, _)| *far) {
-            lines.push(format!("of those that answer {name} has come furthest"));
+            lines.push(format!("{name} has the most recent data of the etcd members that respond"));
         }
         let what = match from {
-            RecoverySource::Snapshot { .. } => "the snapshot: what was written after it is lost",
+            RecoverySource::Snapshot { .. } => "the snapshot: anything written after the snapshot was taken is lost",
             RecoverySource::Data => {
-                "this machine's own data: what it had not heard of is lost, so take the machine \
-                 whose member has come furthest"
+                "this machine's own data: writes that it had not received are lost, so recover on the machine whose etcd member has the most recent data"
             }
-            RecoverySource::Aside { .. } => "what was set aside: what was written after it is lost",
+            RecoverySource::Aside { .. } => "the data that was set aside: anything written since then is lost",
         };
-        lines.push(format!("the new cluster begins with {what}"));
+        lines.push(format!("the new etcd cluster starts from {what}"));
         lines.push(if self.api_elsewhere {
 format!(
-                "{} becomes its only member; etcd here stops first, and starts again with it. API servers \
-                 go on with what they remember of before: reboot every control plane afterwards, one \
-                 after the other",
+                "{} becomes the only etcd member; etcd on this machine is stopped first, and \
+                 restarted with the recovered data. The API servers keep running with stale \
+                 caches: afterwards, reboot every control plane, one at a time",
                 self.name
             )
 } else {
 format!(
-                "{} becomes its only member; API server, controllers and etcd here stop first, and start \
-                 again with it",
+                "{} becomes the only etcd member; the API server, the controllers and etcd on this machine are stopped first, and restarted with the recovered data",
                 self.name
             )
 });
         if self.data != Probe::Absent {
             lines.push(
-                "the data that is here is kept beside it as member.before-recover-…; nothing is deleted"
+                "this machine's current etcd data is kept as member.before-recover-…; nothing is deleted"
                     .to_owned(),
             );
         }
         if !self.aside.is_empty() {
             lines.push(format!(
-                "data of before is aside too, by {}: --from-backup takes it",
+                "older etcd data was set aside by {}: --from-backup restores it",
                 self.shown_aside()
             ));
         }
         let others: Vec<_> = self.others().map(|m| m.member.shown()).collect();
         if !others.is_empty() {
             lines.push(format!(
-                "{} must not come back as before: together they would be a second cluster whose API \
-                 servers serve the old data. Where one comes back: machinectl etcd leave --discard -n \
-                 NODE, and it joins anew",
+                "{} must not restart with the old etcd data: that would form a second cluster \
+                 whose API servers serve stale data. If such a machine returns, run machinectl \
+                 etcd leave --discard -n NODE, and it rejoins as a new member",
                 others.join(", ")
             ));
         }
@@ -193,10 +197,11 @@ format!(
     }
 }
 
-/// As many are named.
+/// The maximum number of Secret names to list in a message.
 const NAMED: usize = 3;
 
-/// Some Secrets of many, by their names.
+/// Formats Secret names for a message: the first few names, followed by the number of further
+/// Secrets.
 pub fn named(secrets: &[&str]) -> String {
     let named = secrets.get(..NAMED).unwrap_or(secrets).join(", ");
     match secrets.len().saturating_sub(NAMED) {
@@ -205,21 +210,22 @@ pub fn named(secrets: &[&str]) -> String {
     }
 }
 
-/// Why old data would be of no use: Secrets in it that no key of this machine's config opens. `secretbox`: whether they are
-/// encrypted as machines do it.
+/// Returns why a snapshot is unusable if it contains `secrets` that no key in this machine's config
+/// can decrypt. `secretbox` is whether they are encrypted with the provider that machined uses.
 pub fn unreadable(secrets: &[&str], secretbox: bool) -> Option<String> {
     let next = if secretbox {
-        "give the control planes that key first. The change of the key after this data has left it in a secrets.yaml.oldN \
-             beside secrets.yaml: machinectl rotate encryption-key DIR --read-with DIR/secrets.yaml.oldN puts it into their \
-             configs as previousEncryptionKey"
+        "give the control planes the missing key first. The key rotation that followed this \
+         snapshot saved the key in secrets.yaml.oldN next to secrets.yaml: machinectl rotate \
+         encryption-key DIR --read-with DIR/secrets.yaml.oldN adds it to their configs as \
+         previousEncryptionKey"
     } else {
-        "another cluster has encrypted them in a way that machines do not know: write them unencrypted there, and take \
-             another copy"
+        "another cluster encrypted the Secrets with a provider that machined does not support: \
+         rewrite them unencrypted in that cluster, and take a new snapshot"
     };
     (!secrets.is_empty()).then(|| {
         format!(
-            "Secrets in it are encrypted with a key that this machine's config does not have: {}. Its API server would \
-             never get ready. Next: {next}",
+            "the snapshot contains Secrets that are encrypted with a key that this machine's \
+             config does not have: {}. The API server would never become ready. Next: {next}",
             named(secrets)
         )
     })

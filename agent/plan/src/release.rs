@@ -1,4 +1,5 @@
-//! Releases of this system: their versions, what a release file says of itself, and what speaks against one on a machine.
+//! OS releases: version numbers, the release manifest, and the preflight checks for upgrades and
+//! rollbacks.
 
 mod inactive_slot;
 mod manifest;

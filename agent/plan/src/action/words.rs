@@ -1,4 +1,4 @@
-//! Actions as events and errors name them.
+//! Describes actions for events and error messages.
 
 use std::fmt;
 
@@ -9,7 +9,8 @@ use crate::order::RecoverySource;
 use crate::serving::shown;
 
 impl Action {
-    /// Kind and object, for events and errors.
+    /// Returns the target of the action, such as a path or "node NAME". It becomes the `object`
+    /// field of events.
     pub fn object(&self) -> String {
         match self {
             Self::WriteFile { file } => file.path.clone(),
@@ -49,7 +50,7 @@ impl Action {
             | Self::UpdateMember { id, name, .. } => {
                 format!("etcd member {name} ({id})")
             }
-            // Programs select events by it.
+            // Clients filter events by this value, so it must not change.
             Self::AcquireLock { .. } | Self::ReleaseLock { .. } => "the turn".to_owned(),
             Self::BackUpEtcd { .. } => "a copy of etcd's data".to_owned(),
             Self::DisarmAlarm { id, alarm, .. } => format!("alarm {alarm} of {id}"),
@@ -80,19 +81,19 @@ impl fmt::Display for Action {
             Self::ReloadUnit { .. } => write!(f, "reload {object}"),
             Self::StartUnit { .. } => write!(f, "start {object}"),
             Self::StopUnit { .. } => write!(f, "stop {object}"),
-            Self::KeepControlPlanes { .. } => write!(f, "remember {object}"),
+            Self::KeepControlPlanes { .. } => write!(f, "store the addresses of {object}"),
             Self::ApplyObjects { .. } => write!(f, "apply {object}"),
-            Self::MarkNode { .. } => write!(f, "mark {object}"),
-            Self::UntaintNode { key, .. } => write!(f, "take taint {key} off {object}"),
+            Self::MarkNode { .. } => write!(f, "update the labels, annotations and taints of {object}"),
+            Self::UntaintNode { key, .. } => write!(f, "remove taint {key} from {object}"),
             Self::AssignPodCidrs { .. } => write!(f, "assign pod subnets to {object}"),
             Self::SetRoutes { .. } => write!(f, "set {object}"),
             Self::DrainNode { .. } => write!(f, "drain {object}"),
             Self::UncordonNode { .. } => write!(f, "uncordon {object}"),
             Self::ApproveServing { node, .. } => {
-                write!(f, "approve {object}: node {node} serves with it")
+                write!(f, "approve {object} for the kubelet serving certificate of node {node}")
             }
             Self::TellServing { whom, why, .. } => {
-                write!(f, "leave {object} of {whom} alone: {why}")
+                write!(f, "skip approval of {object} from {whom}: {why}")
             }
             Self::JoinEtcd { .. } => write!(f, "add {object} as a learner"),
             Self::KeepMembership { membership } => {
@@ -101,10 +102,10 @@ impl fmt::Display for Action {
                 } else {
                     "a learner"
                 };
-                write!(f, "remember {object} as {vote}")
+                write!(f, "record {object} as {vote}")
             }
             Self::PromoteMember { .. } => write!(f, "promote {object}"),
-            Self::UpdateMember { peer_url, .. } => write!(f, "list {object} at {peer_url}"),
+            Self::UpdateMember { peer_url, .. } => write!(f, "set the peer URL of {object} to {peer_url}"),
             Self::RemoveMember { why, .. } => write!(f, "remove {object}: {why}"),
             Self::AcquireLock {
                 maintenance_lock,
@@ -112,7 +113,7 @@ impl fmt::Display for Action {
             } if renews(maintenance_lock, over.as_ref()) => {
                 write!(
                     f,
-                    "keep the maintenance lock, {}",
+                    "renew the maintenance lock, {}",
                     maintenance_lock.what_for()
                 )
             }
@@ -122,40 +123,40 @@ impl fmt::Display for Action {
             } => {
                 write!(
                     f,
-                    "take the maintenance lock, {}",
+                    "acquire the maintenance lock, {}",
                     maintenance_lock.what_for()
                 )?;
                 match over {
                     Some(seen) => write!(
                         f,
-                        ": {} is no member any more",
+                        ": its previous holder {} is no longer an etcd member",
                         seen.maintenance_lock.holder
                     ),
                     None => Ok(()),
                 }
             }
             Self::ReleaseLock { .. } => write!(f, "release the maintenance lock"),
-            Self::BackUpEtcd { take: true, .. } => write!(f, "take {object}"),
-            Self::BackUpEtcd { .. } => write!(f, "send {object}"),
-            Self::DisarmAlarm { why, .. } => write!(f, "take back {object}: {why}"),
+            Self::BackUpEtcd { take: true, .. } => write!(f, "take an etcd backup"),
+            Self::BackUpEtcd { .. } => write!(f, "upload etcd backups"),
+            Self::DisarmAlarm { why, .. } => write!(f, "disarm etcd {object}: {why}"),
             Self::DefragmentEtcd { full: true, .. } => {
-                write!(f, "make room in {object}: its history goes")
+                write!(f, "compact and defragment {object} to free space")
             }
             Self::DefragmentEtcd { .. } => write!(f, "defragment {object}"),
-            Self::ForfeitLeadership { why, .. } => write!(f, "have {object} hand over: {why}"),
-            Self::LeaveEtcd { .. } => write!(f, "take {object} out, by order"),
+            Self::ForfeitLeadership { why, .. } => write!(f, "transfer leadership away from {object}: {why}"),
+            Self::LeaveEtcd { .. } => write!(f, "remove {object} from the cluster, as requested"),
             Self::RestoreEtcd { order, from, .. } => {
                 let from = match from {
                     RecoverySource::Snapshot { .. } => "a snapshot",
-                    RecoverySource::Data => "its own data",
-                    RecoverySource::Aside { .. } => "data that was set aside",
+                    RecoverySource::Data => "its existing data directory",
+                    RecoverySource::Aside { .. } => "a data directory that was set aside",
                 };
                 write!(f, "restore {object} from {from} ({order})")
             }
             Self::PlaceEtcd { order } => {
                 write!(
                     f,
-                    "put what was restored in the place of {object} ({order})"
+                    "replace {object} with the restored data ({order})"
                 )
             }
             Self::SetEtcdAside { order } => write!(f, "set {object} aside ({order})"),
@@ -183,8 +184,8 @@ impl fmt::Display for Action {
                 ..
             } => write!(f, "stop the API server ({object})"),
             Self::StopPods { .. } => write!(f, "stop controller manager and scheduler ({object})"),
-            Self::GoDown { .. } => write!(f, "go down ({object})"),
-            Self::CallOff { why, .. } => write!(f, "call {object} off: {why}"),
+            Self::GoDown { .. } => write!(f, "reboot or power off the machine ({object})"),
+            Self::CallOff { why, .. } => write!(f, "cancel {object}: {why}"),
         }
     }
 }

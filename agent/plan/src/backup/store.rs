@@ -1,4 +1,4 @@
-//! Storage that speaks S3, as the program is told of it that sends copies there.
+//! The input and output of the helper that uploads etcd backups to S3-compatible storage.
 
 use std::time::Duration;
 
@@ -6,61 +6,64 @@ use machine_config::BackupStore;
 use machine_pki::Secret;
 use serde::{Deserialize, Serialize, Serializer};
 
-/// Storage, and all that is needed to get there.
+/// An S3 bucket, with the credentials and connection settings that are needed to reach it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Store {
-    /// The bucket, and how it is used; the cluster's own part is in its prefix.
+    /// The bucket and its settings. The prefix already includes the cluster-specific part.
     #[serde(flatten)]
     pub place: BackupStore,
-    /// The id of the access key.
+    /// The S3 access key ID.
     pub access_key: String,
-    /// Its secret.
+    /// The S3 secret access key.
     #[serde(serialize_with = "exposed")]
     pub secret_key: Secret,
-    /// Authorities that it may be vouched for by, beside those that everybody trusts; PEM.
+    /// PEM CA certificates to trust for the endpoint, in addition to the public root CAs.
     pub trusted: Vec<String>,
-    /// By whom it is reached, with name and password; none where it is reached directly.
+    /// The proxy URL, including user name and password, or `None` for a direct connection.
     #[serde(serialize_with = "maybe_exposed")]
     pub proxy: Option<Secret>,
 }
 
-/// One copy that is to go there: what the program reads from its standard input.
+/// A request to upload one backup. The upload helper reads it from standard input.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Sending {
-    /// Where to.
+    /// The bucket to upload to.
     pub store: Store,
-    /// What the copy is called.
+    /// The name of the backup.
     pub name: String,
-    /// Its file.
+    /// The local path of the backup file.
     pub path: String,
-    /// How long it may take. The program ends then by itself, and leaves nothing half done there.
+    /// The time limit for the upload. When it expires, the helper exits and leaves no partial
+    /// upload behind.
     pub seconds: u64,
 }
 
-/// What the program says on its way: JSON, a line each, on its standard output.
+/// A progress report from the upload helper, printed as one JSON line on standard output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Progress {
-    /// So many bytes are there.
+    /// The number of bytes uploaded so far.
     Sent(u64),
-    /// The bucket keeps versions: what is removed stays there until a rule of its own takes it away.
+    /// The bucket has versioning enabled, so deleted backups remain until a lifecycle rule expires
+    /// them.
     Versions,
-    /// All is there, and this is why older ones that are too many are still there, too.
+    /// The upload succeeded, but old backups could not be pruned, for the given reason.
     Unpruned(String),
 }
 
-/// Half a megabit in a second is a line that is waited for.
+/// The slowest upload rate that the timeout allows for: about 0.5 Mbit/s.
 const BYTES_A_SECOND: u64 = 64 << 10;
 
-/// Beside that: storage that is busy, and a line that is away for a while.
+/// The time allowed in addition to the transfer, for busy storage and temporary network outages.
 const SHORTEST: Duration = Duration::from_secs(2400);
 
-/// How long a copy of so many bytes may take on its way.
+/// Returns the time limit for uploading a backup of this size.
 pub fn time_for(bytes: u64) -> Duration {
     SHORTEST + Duration::from_secs(bytes / BYTES_A_SECOND)
 }
 
-// For a file of root's alone, on tmpfs, and for a program's standard input.
+// Writes the secret in plain text. The output goes only to a root-only file on tmpfs and to the
+// helper's standard input.
 fn exposed<S: Serializer>(secret: &Secret, out: S) -> Result<S::Ok, S::Error> {
     out.serialize_str(secret.expose())
 }

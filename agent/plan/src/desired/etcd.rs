@@ -1,4 +1,4 @@
-//! What is desired of etcd.
+//! The desired state of etcd on this machine.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,39 +10,43 @@ use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::render::{self, EtcdWish};
 
-/// This machine's member of etcd, or where its etcd is instead.
+/// The desired state of this machine's etcd member, or the location of a remote etcd.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct EtcdDesired {
-    /// This control plane's etcd is on other machines: those of role `etcd`, or somebody else's.
+    /// Whether this control plane uses etcd on other machines: either machines with the `etcd` role
+    /// or an external etcd.
     #[serde(rename = "etcd_elsewhere")]
     pub elsewhere: bool,
-    /// Where it is then, if that is on the cluster's machines of role `etcd`.
+    /// The addresses of the machines with the `etcd` role, if this control plane uses them.
     #[serde(rename = "etcd_machines")]
     pub machines: Vec<IpAddr>,
-    /// What etcd is started from, its manifest or its unit's arguments: written only where a cluster may
-    /// start or exists.
+    /// The file that starts etcd: its static pod manifest or its unit's arguments. It is written
+    /// only if an etcd cluster exists or may be started.
     #[serde(rename = "etcd")]
     pub start: Option<RenderedFile>,
-    /// What is as right once etcd has begun: the last one is written then, the others are left where
-    /// they are, for a change would restart it for nothing.
+    /// The variants of the start file that are equally valid once etcd has data. The last variant
+    /// is the one to write. If another variant is already on disk it is kept, because a change
+    /// would restart etcd needlessly.
     #[serde(rename = "etcd_begun")]
     pub begun: Vec<RenderedFile>,
-    /// Whether this machine's member is a unit, [`super::ETCD`], and no static pod.
+    /// Whether etcd runs as the systemd unit [`super::ETCD_UNIT`] instead of as a static pod.
     #[serde(rename = "etcd_unit")]
     pub is_unit: bool,
-    /// How often etcd's data is copied by itself, on a machine that has a member; none where nobody asked for it.
+    /// The interval between automatic etcd backups. `None` if backups are not configured or the
+    /// machine has no etcd member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_interval: Option<Duration>,
-    /// Whether the copies are sent to storage, too.
+    /// Whether backups are also uploaded to S3.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backup_sends: bool,
-    /// Where this machine's member of etcd is reached by others.
+    /// The URL at which other etcd members reach this machine's member.
     #[serde(rename = "etcd_peer_url")]
     pub peer_url: String,
 }
 
 impl EtcdDesired {
-    /// `manifest`: that of its static pod, if it has one.
+    /// Computes the desired etcd state. `manifest` returns etcd's static pod manifest, if the
+    /// machine has one.
     pub(super) fn new(
         config: &MachineConfig,
         facts: &HostFacts,

@@ -1,4 +1,4 @@
-//! The host's own units, and what each reads.
+//! Maps the host's rendered files to the systemd units that read them.
 
 use machine_config::MachineConfig;
 
@@ -7,8 +7,8 @@ use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 use crate::render;
 
-// Which system unit reads which directory. The network first: whatever another makes of the document, the machine
-// can be reached for a better one.
+// Each systemd unit with the path prefix of the files that it reads. The network comes first, so
+// that the machine stays reachable for a corrected config even if a later unit fails.
 const READERS: [(&str, &str); 13] = [
     ("systemd-networkd.service", "/etc/systemd/network/"),
     ("systemd-modules-load.service", "/etc/modules-load.d/"),

@@ -1,23 +1,23 @@
-//! What is desired of the node object.
+//! The desired state of this machine's Kubernetes Node object.
 
 use machine_config::MachineConfig;
 use serde::Serialize;
 
 use crate::render;
 
-/// What this machine's node object says.
+/// The labels, annotations and taints that this machine's Node object should have.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct NodeDesired {
-    /// Labels of the node.
+    /// The node's labels, as key and value.
     #[serde(rename = "node_labels")]
     pub labels: Vec<(String, String)>,
-    /// Annotations of the node.
+    /// The node's annotations, as key and value.
     #[serde(rename = "node_annotations")]
     pub annotations: Vec<(String, String)>,
-    /// Taints of the node.
+    /// The node's taints, as key, value and effect.
     #[serde(rename = "node_taints")]
     pub taints: Vec<(String, String, String)>,
-    /// Keys of taints that it does not have.
+    /// The keys of the taints that the node must not have.
     #[serde(rename = "node_untainted")]
     pub untainted: Vec<&'static str>,
 }

@@ -1,4 +1,4 @@
-//! What the cluster is to have.
+//! The Kubernetes objects that should exist in the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -9,16 +9,18 @@ use serde_json::Value;
 use crate::digest::digest;
 use crate::render::{self, Kept, LeftOut, object_key};
 
-/// What a control plane keeps in the cluster.
+/// The Kubernetes objects that a control plane applies to the cluster or deletes from it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Objects {
-    /// Objects to apply, in order.
+    /// The objects to apply, in order.
     pub wanted: Vec<Value>,
-    /// Which of them are the cluster's own once they were applied, by their keys.
+    /// The objects in `wanted` that belong to the cluster after their first apply, by object key.
     pub kept: BTreeMap<String, Kept>,
-    /// Those of other configs that this one does not want, by kind and name. They follow from the ones above.
+    /// The objects that other configs would create but this config does not, identified by kind and
+    /// name. They are derived from `wanted`.
     pub unwanted: Vec<Value>,
-    /// Those that an earlier config of this machine brought, see [`super::Desired::after`].
+    /// The objects that only an earlier config of this machine contained. See
+    /// [`super::DesiredState::with_earlier_configs`].
     pub left_out: Vec<LeftOut>,
 }
 
@@ -38,9 +40,11 @@ impl Objects {
     }
 }
 
-/// In order, each once: what the user brings stands in the place of ours. And which are the cluster's own once they were applied.
-// Manifests were read once when the document became valid; one that cannot be
-// read now is left out rather than blocking the others.
+/// Returns the objects to apply, in order and without duplicates: a user's object replaces a
+/// built-in object with the same key. Also returns the objects that belong to the cluster after
+/// their first apply.
+// The manifests were already parsed during config validation. If they cannot be parsed now, they
+// are skipped so that they do not block the other objects.
 fn objects(
     config: &MachineConfig,
     secrets: &ClusterSecrets,
@@ -57,7 +61,7 @@ fn objects(
     (objects, kept)
 }
 
-/// Identifies a set of objects.
+/// Returns a digest that identifies a list of objects.
 pub fn objects_digest(objects: &[Value]) -> String {
     digest(Value::from(objects.to_vec()).to_string().as_bytes())
 }

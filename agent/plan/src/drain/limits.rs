@@ -13,23 +13,25 @@ pub const DETACH_TIMEOUT: Duration = Duration::from_secs(120);
 /// After a pod's grace period, kubelet needs this long to kill the containers and delete the pod.
 const CLEANUP: Duration = Duration::from_secs(30);
 
-/// How long a drain waits for each thing.
+/// The timeouts of a node drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DrainLimits {
-    /// The least time that a pod gets after its eviction, and how long failing API requests are retried.
+    /// The minimum time that a pod gets to stop after its eviction. Failing API requests are also
+    /// retried for this long.
     pub drain: Duration,
     /// How much longer than `drain` refused evictions are retried. Zero makes `drain` a hard limit for everything.
     pub budget: Duration,
-    /// Longer grace periods are cut to this.
+    /// The longest pod grace period that the drain honours. Longer periods are capped at this
+    /// value.
     pub max_grace: Duration,
-    /// What happens if the pods or the node cannot be read.
+    /// What the drain does if the pods or the node cannot be read.
     pub on_api_error: OnApiError,
 }
 
-/// The response to a failed API request, other than an eviction.
+/// How a drain handles a failed API request other than an eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnApiError {
-    /// Continue at once.
+    /// Skip the drain and continue immediately.
     Skip,
     /// Retry for the drain timeout, then continue: a machine has to be able to reboot when its cluster is down.
     Retry,
@@ -38,7 +40,8 @@ pub enum OnApiError {
 }
 
 impl DrainLimits {
-    /// Converts the three numbers of a request. A `max_grace` of zero means the default.
+    /// Builds the limits from a request's timeouts in seconds. A `max_grace` of zero selects the
+    /// default.
     pub fn from_seconds(drain: u32, budget: u32, max_grace: u32) -> Self {
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         Self {
@@ -53,7 +56,8 @@ impl DrainLimits {
         }
     }
 
-    /// The limits of an operation. If kubelet has not been started, the machine has no pods that an API error could hide.
+    /// Returns the drain limits of a machine operation. If kubelet has not been started, API errors
+    /// are ignored, because the machine cannot be running any pods.
     pub fn of(order: &MachineOrder, kubelet_started: bool) -> Self {
         Self {
             on_api_error: match (order.strict_drain, kubelet_started) {
@@ -77,7 +81,8 @@ impl DrainLimits {
         on_api_error: OnApiError::Skip,
     };
 
-    /// The time after which the drain ends whatever is left, if there is such a time.
+    /// Returns the time after which the drain ends even if pods remain, or `None` if there is no
+    /// such limit.
     pub fn hard_limit(&self) -> Option<Duration> {
         self.budget.is_zero().then_some(self.drain)
     }
@@ -87,7 +92,7 @@ impl DrainLimits {
         self.drain.max(grace.min(self.max_grace) + CLEANUP)
     }
 
-    /// The longest that a drain takes while the API server answers.
+    /// Returns the maximum duration of a drain, provided that the API server responds.
     pub fn longest(&self) -> Duration {
         self.hard_limit().unwrap_or_else(|| {
             self.drain + self.budget + self.stop_timeout(self.max_grace) + DETACH_TIMEOUT

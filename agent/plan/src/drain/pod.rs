@@ -6,9 +6,7 @@ use std::time::Duration;
 /// Identifies one pod. A StatefulSet's replacement has the same name, but another UID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodId {
-    /// The pod's namespace.
     pub namespace: String,
-    /// The pod's name.
     pub name: String,
     /// The pod's `metadata.uid`.
     pub uid: String,
@@ -23,17 +21,16 @@ impl fmt::Display for PodId {
 /// A pod on the node that is being drained.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodePod {
-    /// The pod's identity.
     pub id: PodId,
     /// The kind of the pod's controller, such as `ReplicaSet`.
     pub controller: Option<String>,
-    /// Whether this is the API server's copy of a static pod.
+    /// Whether this is a mirror pod, which represents a static pod in the API server.
     pub mirror: bool,
     /// Whether the phase is `Succeeded` or `Failed`.
     pub finished: bool,
     /// Whether the pod has a deletion timestamp.
     pub terminating: bool,
-    /// The time that the pod's containers have to stop.
+    /// The pod's termination grace period.
     pub grace: Duration,
     /// Whether the scheduler may place the pod on a cordoned node.
     pub tolerates_cordon: bool,
@@ -48,7 +45,9 @@ impl NodePod {
     }
 }
 
-/// Names every pod that loses something in a drain. `kubectl drain` refuses the first two kinds without a flag.
+/// Returns warnings that list the pods that a drain harms: pods without a controller, pods with
+/// `emptyDir` data, and pods whose grace period is shortened. `kubectl drain` refuses the first two
+/// kinds without a flag.
 pub fn warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
     const PODS_PER_LINE: usize = 10;
     let lines = |problem: &str, applies: &dyn Fn(&NodePod) -> bool| {
@@ -58,7 +57,7 @@ pub fn warnings(pods: &[NodePod], max_grace: Duration) -> Vec<String> {
         names.chunks(PODS_PER_LINE).map(line).collect::<Vec<_>>()
     };
     let cut = format!(
-        "pods whose grace period is cut to {} s",
+        "pods whose grace period is shortened to {} s",
         max_grace.as_secs()
     );
     [

@@ -1,29 +1,31 @@
-//! The copy of etcd's data that goes before a raise.
+//! The etcd backup that must exist before a minor version upgrade.
 
 use std::time::Duration;
 
 use crate::backup::{BackupRun, Failure, RunEnd};
 
-/// For so long a copy will do.
+/// The maximum age of a backup that still counts as the pre-upgrade backup.
 const FRESH: Duration = Duration::from_secs(900);
 
-/// For so long after one has failed, no other is taken.
+/// How long after a failed backup no new backup is started.
 const FAILED: Duration = Duration::from_secs(30);
 
-/// How it stands.
+/// The state of the etcd backup that must precede a minor version upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FreshCopy {
-    /// One was proven just now.
+    /// A recent verified backup exists.
     There,
-    /// One is being taken.
+    /// A backup is being taken.
     OnItsWay,
-    /// The last one has just failed, for this reason.
+    /// The latest backup has just failed, for this reason.
     Failed(String),
-    /// One has to be taken.
+    /// A new backup must be taken.
     Missing,
 }
 
-/// By when the machine's copies were proven and its last run in this boot, in Unix seconds. A time after `now` says nothing: the clock was set.
+/// Returns the state of the pre-upgrade backup. `verified_at` lists when this machine's backups
+/// were verified, in Unix seconds, and `last` is its latest backup run in this boot. Times after
+/// `now` are ignored, because they mean that the clock was adjusted.
 pub fn fresh_copy(proven: &[i64], last: Option<&BackupRun>, now: i64) -> FreshCopy {
     let within = |time: Duration, since: i64| {
         u64::try_from(now - since).is_ok_and(|age| age < time.as_secs())

@@ -1,26 +1,27 @@
-//! What an image, or a release, has of Kubernetes and etcd.
+//! The Kubernetes and etcd versions that an OS image or release bundles.
 
 use machine_config::KubernetesVersion;
 
 use super::{Part, Raise};
 use crate::render::EMBEDDED_ETCD;
 
-/// The second number of `v1.37.3`, `3.7` or `v3.7.4`, also of a version that this agent has not heard of.
+/// Returns the minor number of a version such as `v1.37.3`, `3.7` or `v3.7.4`. It also works for
+/// versions that this agent does not know.
 pub fn minor_of(version: &str) -> Option<u16> {
     version.split('.').nth(1)?.parse().ok()
 }
 
-/// Minors alone.
+/// The minor versions of Kubernetes and etcd that an OS image or release bundles.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Has {
-    /// Of Kubernetes 1.
+    /// The bundled Kubernetes minor versions, such as 37 for v1.37.
     pub kubernetes: Vec<u16>,
-    /// Of etcd 3.
+    /// The bundled etcd minor versions, such as 7 for 3.7.
     pub etcd: Vec<u16>,
 }
 
 impl Has {
-    /// Those of a part's program.
+    /// Returns the bundled minor versions for a component.
     pub fn of(&self, part: Part) -> &[u16] {
         match part {
             Part::Etcd => &self.etcd,
@@ -28,7 +29,8 @@ impl Has {
         }
     }
 
-    /// What it has in place of this one, for a sentence; none where it has it.
+    /// If the target version is not bundled, lists the versions that are, such as "etcd 3.6, 3.7".
+    /// Returns `None` if the target is bundled.
     pub fn lacks(&self, raise: Raise) -> Option<String> {
         let mut all = self.of(raise.part).to_vec();
         all.sort_unstable();
@@ -38,10 +40,10 @@ impl Has {
     }
 }
 
-/// The programs of a system.
+/// The Kubernetes and etcd versions in an OS image, as listed in its os-release file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
-    /// The newest.
+    /// The newest Kubernetes version in the image.
     pub kubernetes: KubernetesVersion,
     older: Vec<KubernetesVersion>,
     pub(super) etcd: u16,
@@ -60,7 +62,8 @@ impl From<KubernetesVersion> for Image {
 }
 
 impl Image {
-    /// By its os-release, which names the newest first. None where that does not say.
+    /// Parses the image's os-release file, which lists the newest versions first. Returns `None` if
+    /// the file does not list the versions.
     pub fn read(os_release: &str) -> Option<Self> {
         let words = |key: &str| {
             let line = os_release.lines().find_map(|line| line.strip_prefix(key));
@@ -80,7 +83,7 @@ impl Image {
         self.older.iter().copied().chain([self.kubernetes])
     }
 
-    /// Its minors.
+    /// Returns all minor versions of Kubernetes and etcd in the image.
     pub fn has(&self) -> Has {
         Has {
             kubernetes: self.all().map(KubernetesVersion::minor).collect(),
@@ -88,7 +91,8 @@ impl Image {
         }
     }
 
-    /// This minor; without it the next that there is, or the newest.
+    /// Returns the oldest bundled Kubernetes version of at least this minor version, or the newest
+    /// if there is none.
     pub(super) fn at_least(&self, minor: u16) -> KubernetesVersion {
         self.all()
             .filter(|one| one.minor() >= minor)
@@ -96,7 +100,8 @@ impl Image {
             .unwrap_or(self.kubernetes)
     }
 
-    /// This minor; without it the last before it, or the oldest.
+    /// Returns the newest bundled Kubernetes version of at most this minor version, or the oldest
+    /// if there is none.
     pub(super) fn at_most(&self, minor: u16) -> KubernetesVersion {
         self.all()
             .filter(|one| one.minor() <= minor)
@@ -104,7 +109,8 @@ impl Image {
             .unwrap_or_else(|| self.at_least(0))
     }
 
-    /// The same as [`Image::at_least`], of etcd.
+    /// Returns the oldest bundled etcd minor version that is at least `minor`, or the newest if
+    /// there is none.
     pub(super) fn etcd_at_least(&self, minor: u16) -> u16 {
         self.older_etcd
             .iter()

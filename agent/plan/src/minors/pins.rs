@@ -1,4 +1,4 @@
-//! The minors that a machine remembers, and what it runs by them.
+//! The minor versions that a machine has stored, and the component versions that follow from them.
 
 use machine_config::{ComponentSource, ImageVersions, KubernetesVersion, MachineConfig};
 use serde::{Deserialize, Serialize};
@@ -7,46 +7,53 @@ use super::{Has, Image, Part, Raise, skew};
 use crate::release::Version;
 use crate::snapshot::DataVersions;
 
-/// Without any a machine runs the Kubernetes that its config names, and its image's newest etcd. Fields that a release does not know are
-/// passed over.
+/// The Kubernetes and etcd minor versions that a machine has stored. With none stored, the machine
+/// runs the Kubernetes version in its config and the image's newest etcd. Unknown fields are
+/// ignored, so that other releases can read the record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Pins {
-    /// The Kubernetes with which it first was in a cluster. Configs may go on naming it.
+    /// The Kubernetes minor version with which the machine first was in a cluster. Configs may keep
+    /// specifying it after an upgrade.
     began: Option<u16>,
     etcd: Option<u16>,
     api_server: Option<u16>,
     controllers: Option<u16>,
     kubelet: Option<u16>,
-    /// For another boot than this one: no pod runs then.
+    /// A pending kubelet minor version, and the boot in which it was requested. It takes effect in
+    /// the next boot, when no pods are running.
     next_kubelet: Option<(u16, String)>,
-    /// The system under which one was last raised. The one before it may not have that minor.
+    /// The OS version under which a component was last upgraded. The previous OS version may not
+    /// bundle the new minor version.
     raised_on: Option<Version>,
-    /// The minor of before, until the API server has been ready with the new one.
+    /// The API server's previous minor version, kept until the API server has become ready with the
+    /// new version.
     api_server_before: Option<u16>,
-    /// Why that came back.
+    /// The reason why the API server was rolled back to its previous minor version.
     pub went_back: Option<String>,
     /// The Kubernetes version of the etcd data that this machine found when it had no stored versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes_of_data: Option<u16>,
 }
 
-/// A config's Kubernetes that a machine does not run.
+/// A mismatch between the Kubernetes version in a config and the version that the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Misfit {
-    /// What does not go together.
+    /// A description of the mismatch.
     pub why: String,
-    /// What the config could say instead.
+    /// The version or version range that the config could specify instead.
     pub instead: String,
 }
 
 impl Pins {
-    /// Whether the machine has been in a cluster.
+    /// Whether a Kubernetes version is stored, which is the case once the machine has been in a
+    /// cluster.
     pub const fn hold_kubernetes(&self) -> bool {
         self.kubelet.is_some()
     }
 
-    /// The config as a machine with this image runs it. What the image lacks gives way to the next that it has.
+    /// Returns the config with the component versions that a machine with this image runs. If the
+    /// image lacks a stored version, the next newer bundled version is used.
     pub fn run(&self, config: MachineConfig, image: &Image) -> MachineConfig {
         let named = config.configured_version();
         let kubelet = self.kubelet.map_or_else(
@@ -78,8 +85,9 @@ impl Pins {
         config.on_image(runs)
     }
 
-    /// Whether what a config names goes with what is run by it. A registry has many versions, and of those the skew policy takes the API
-    /// servers that are no older than the kubelet, and up to three minors newer.
+    /// Returns a mismatch if the config's Kubernetes version is incompatible with the version that
+    /// the machine runs. With images from a registry, the skew policy allows any API server that is
+    /// no older than the kubelet and at most three minor versions newer.
     pub fn misfit(&self, config: &MachineConfig, image: &Image) -> Option<Misfit> {
         let runs = self
             .run(config.clone(), image)
@@ -106,21 +114,22 @@ impl Pins {
             && named.minor() != has.minor()
         {
             true if named > has => format!(
-                "this machine runs Kubernetes {has}, and its config does not raise that: machinectl rollout start --kubernetes {} does",
+                "this machine runs Kubernetes {has}, and a config change does not upgrade it; to upgrade, run: machinectl rollout start --kubernetes {}",
                 named.minor_alone()
             ),
             true => format!(
-                "this machine runs Kubernetes {has}, and does not go back to {}",
+                "this machine runs Kubernetes {has}, and cannot be downgraded to {}",
                 named.minor_alone()
             ),
             false => {
-                format!("{named} does not fit this system's image, which has Kubernetes {has}")
+                format!("Kubernetes {named} is not compatible with this OS image, which has Kubernetes {has}")
             }
         };
         (!fits && !has_been_raised).then_some(Misfit { why, instead })
     }
 
-    /// With what this config is run by now: of Kubernetes where the machine is in a cluster, and of etcd where it has data.
+    /// Pins the versions that this config currently runs: Kubernetes if the machine is in a
+    /// cluster, and etcd if the machine has etcd data.
     #[must_use]
     pub fn holding(mut self, config: &MachineConfig, in_cluster: bool, has_data: bool) -> Self {
         if let Some(runs) = config.image_versions() {
@@ -171,7 +180,8 @@ impl Pins {
         self
     }
 
-    /// As they are in this boot.
+    /// Returns the versions for this boot, applying a kubelet upgrade that was requested in an
+    /// earlier boot.
     #[must_use]
     pub fn booted(mut self, boot: &str) -> Self {
         if let Some((minor, _)) = self.next_kubelet.take_if(|(_, ordered)| ordered != boot) {
@@ -186,7 +196,8 @@ impl Pins {
         self
     }
 
-    /// After a raise from that minor, in this boot of this system.
+    /// Records a component's upgrade from minor version `from`, made in `boot` under OS version
+    /// `system`.
     #[must_use]
     pub fn raised(mut self, raise: Raise, from: u16, system: Version, boot: &str) -> Self {
         let minor = Some(raise.minor);
@@ -200,12 +211,14 @@ impl Pins {
         self
     }
 
-    /// Whether the API server has yet to be ready with its new minor.
+    /// Whether the API server has been upgraded and has not yet become ready with the new minor
+    /// version.
     pub const fn tries_api_server(&self) -> bool {
         self.api_server_before.is_some()
     }
 
-    /// It was, or was not for this reason.
+    /// Ends the API server's trial. If `failed` gives a reason, restores the previous minor version
+    /// and records the reason.
     #[must_use]
     pub fn tried(mut self, failed: Option<String>) -> Self {
         let before = self.api_server_before.take();
@@ -215,12 +228,15 @@ impl Pins {
         self
     }
 
-    /// Whether the system before this one may lack what the machine runs.
+    /// Whether a component was last upgraded under this OS version. If so, the previous OS version
+    /// may lack a minor version that the machine runs.
     pub fn were_raised_on(&self, system: Version) -> bool {
         self.raised_on == Some(system)
     }
 
-    /// The same as [`Pins::lacking`] for who knows neither the system that the machine runs nor its cluster: the first reason.
+    /// Describes the first stored version that `bundled` lacks. Unlike
+    /// [`PinnedVersions::missing_versions`], this needs no knowledge of the running OS or of the
+    /// cluster.
     pub fn not_in(&self, config: &MachineConfig, has: &Has) -> Option<String> {
         let all = [
             (Part::Etcd, self.etcd),
@@ -240,8 +256,9 @@ impl Pins {
         })
     }
 
-    /// Why a system with these minors cannot take this one's place. A kubelet alone may go up with it, to a minor that the cluster's API
-    /// server has: its node is drained for the restart.
+    /// Describes each running version that an OS with the `bundled` minor versions lacks. On a
+    /// machine without an API server, the kubelet may instead be upgraded with the OS, up to the
+    /// cluster's API server version, because the node is drained for the reboot anyway.
     pub fn lacking(
         &self,
         config: &MachineConfig,
@@ -286,7 +303,7 @@ impl Pins {
 
 fn lacks(has: &Has, need: Raise) -> Option<String> {
     Some(format!(
-        "has {}, and this machine runs {}",
+        "bundles {}, but this machine runs {}",
         has.lacks(need)?,
         need.part.version(need.minor)
     ))

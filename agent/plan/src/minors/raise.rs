@@ -1,4 +1,4 @@
-//! One part of a machine goes to a later minor.
+//! The components that have their own minor version, and the rules for upgrading one of them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,22 +9,23 @@ use serde::{Deserialize, Serialize};
 
 use super::Has;
 
-/// What has a minor of its own.
+/// A cluster component whose minor version is upgraded separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Part {
-    /// The machine's member.
+    /// The machine's etcd member.
     Etcd,
-    /// Its API server.
+    /// The machine's API server.
     ApiServer,
-    /// Controller manager and scheduler, and with them what is kept in the cluster.
+    /// The controller manager and the scheduler. The objects that the agent applies to the cluster
+    /// follow their version.
     Controllers,
-    /// kubelet and kube-proxy.
+    /// The kubelet and kube-proxy.
     Kubelet,
 }
 
 impl Part {
-    /// In the order in which they are raised.
+    /// All components, in upgrade order.
     pub const ALL: [Self; 4] = [
         Self::Etcd,
         Self::ApiServer,
@@ -32,7 +33,7 @@ impl Part {
         Self::Kubelet,
     ];
 
-    /// Its word in the API.
+    /// Returns the component's name in the machine API.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
@@ -42,7 +43,7 @@ impl Part {
         }
     }
 
-    /// Whose versions it has.
+    /// Returns the project whose version numbers the component uses: "etcd" or "Kubernetes".
     pub const fn program(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
@@ -50,7 +51,7 @@ impl Part {
         }
     }
 
-    /// A minor of it, as people write it.
+    /// Formats a minor version of this component, such as "3.7" or "v1.37".
     pub fn version(self, minor: u16) -> String {
         match self {
             Self::Etcd => format!("3.{minor}"),
@@ -58,7 +59,8 @@ impl Part {
         }
     }
 
-    /// Of such a text, with or without its v.
+    /// Parses a version such as "v1.37" or "3.7" into its minor number. The leading "v" is
+    /// optional.
     pub fn minor(self, text: &str) -> Result<u16, String> {
         let (major, example) = if self == Self::Etcd {
             ("3.", "3.7")
@@ -70,13 +72,13 @@ impl Part {
             .and_then(|minor| minor.parse::<u8>().ok().map(u16::from))
             .ok_or_else(|| {
                 format!(
-                    "it takes a minor of {} alone, such as {example}: the patch is the release's",
+                    "expected a minor version of {} without a patch number, such as {example}: the release determines the patch version",
                     self.program()
                 )
             })
     }
 
-    /// Whether machines of this role may have it.
+    /// Whether machines with this role can run the component.
     pub const fn is_of(self, role: Role) -> bool {
         match self {
             Self::Etcd => !matches!(role, Role::Worker),
@@ -85,7 +87,9 @@ impl Part {
         }
     }
 
-    /// The minor that a machine is to run of it. None where it has none to raise: an etcd from a registry follows the config.
+    /// Returns the minor version of this component that a machine with this config should run.
+    /// Returns `None` if there is nothing to upgrade: the machine lacks the component, or etcd
+    /// comes from a registry and follows the config.
     pub fn of(self, config: &MachineConfig) -> Option<u16> {
         let runs = config
             .image_versions()
@@ -100,7 +104,7 @@ impl Part {
         }
     }
 
-    /// Whether its program is the image's.
+    /// Whether the component's binary comes from the OS image instead of a registry.
     pub fn is_in_image(self, config: &MachineConfig) -> bool {
         self == Self::Kubelet
             || *config.component_source() == ComponentSource::Embedded
@@ -113,39 +117,40 @@ impl FromStr for Part {
 
     fn from_str(word: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|part| part.word() == word);
-        known.ok_or_else(|| "it is none of etcd, api-server, controllers and kubelet".to_owned())
+        known.ok_or_else(|| "unknown component: expected etcd, api-server, controllers or kubelet".to_owned())
     }
 }
 
-/// A part at a minor.
+/// An upgrade of one component to a target minor version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Raise {
-    /// Which.
+    /// The component to upgrade.
     pub part: Part,
-    /// To which.
+    /// The target minor version.
     pub minor: u16,
 }
 
 impl Raise {
-    /// Whether it changes what is stored, so that a copy of etcd's data comes first.
+    /// Whether the upgrade changes stored data, and therefore needs an etcd backup first.
     pub const fn wants_copy(self) -> bool {
         matches!(self.part, Part::Etcd | Part::ApiServer)
     }
 
-    /// Why a machine with this image and config cannot do it now.
+    /// Returns why a machine with this config and these bundled versions cannot make the upgrade
+    /// now, or `None` if it can.
     pub fn refusal(self, config: &MachineConfig, has: &Has) -> Option<String> {
         let now = self.part.of(config)?;
         let api_server = Part::ApiServer.of(config).filter(|own| *own < self.minor);
         match (self.part, has.lacks(self)) {
             (_, Some(others)) => Some(format!(
-                "its system has {others}, and not {}",
+                "the machine's OS image bundles {others}, but not {}",
                 self.part.version(self.minor)
             )),
             (Part::Controllers | Part::Kubelet, _) if api_server.is_some() => {
-                Some(format!("{self} would be newer than its API server"))
+                Some(format!("{self} would be newer than the machine's API server"))
             }
             (Part::Etcd | Part::ApiServer, _) if self.minor > now + 1 => Some(format!(
-                "{self} would leave {} out",
+                "upgrading to {self} would skip {}",
                 self.part.version(now + 1)
             )),
             _ => None,
@@ -163,22 +168,22 @@ impl fmt::Display for Raise {
     }
 }
 
-/// What a machine says of its minors.
+/// The minor versions that a machine reports: those in its image and those that its components run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Minors {
-    /// Those of its image.
+    /// The minor versions that the machine's OS image bundles.
     pub has: Has,
-    /// Of the parts that it has.
+    /// The versions of each component that the machine runs.
     pub parts: BTreeMap<Part, Runs>,
-    /// Why it has taken its last raise back.
+    /// The reason why the machine rolled back its last minor version upgrade, if it did.
     pub went_back: Option<String>,
 }
 
-/// Of one part.
+/// The desired and the running minor version of one component.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Runs {
-    /// What it is to run.
+    /// The minor version that the component should run.
     pub desired: u16,
-    /// What its program says, where that answers.
+    /// The minor version that the running component reports, or `None` if it is not responding.
     pub answers: Option<u16>,
 }

@@ -1,35 +1,37 @@
-//! Kubernetes' version skew policy.
+//! Implements the Kubernetes version skew policy for kubelets and API servers.
 
-/// By how many minors a kubelet may be behind an API server: by two while it is older than 1.25.
+/// Returns how many minor versions a kubelet may lag behind the API server: three, or two before
+/// v1.25.
 pub const fn behind(kubelet: u16) -> u16 {
     if kubelet >= 25 { 3 } else { 2 }
 }
 
-/// Whether an API server no longer takes a kubelet.
+/// Whether the kubelet's minor version is too old for the API server's.
 pub const fn leaves_behind(api_server: u16, kubelet: u16) -> bool {
     api_server > kubelet + behind(kubelet)
 }
 
-/// A node, as far as the policy cares.
+/// The facts about a node that the version skew check needs.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Its name.
+    /// The name of the Kubernetes node.
     pub name: String,
-    /// Its kubelet's minor, where it says one.
+    /// The kubelet's minor version, if the node reports one.
     pub kubelet: Option<u16>,
-    /// Whether it is a control plane that no agent of ours could raise.
+    /// Whether the node is a control plane without a machined agent, which a rollout cannot
+    /// upgrade.
     pub foreign_control_plane: bool,
 }
 
-/// Why the cluster's API servers cannot go to this minor.
+/// Returns the reasons why the cluster's API servers cannot be upgraded to this minor version.
 pub fn against(api_server: u16, nodes: &[Node]) -> Vec<String> {
     let why = |node: &Node| match node.kubelet {
         _ if node.foreign_control_plane => Some(format!(
-            "the control plane {} has no agent, and would stay behind: take it out of the cluster first",
+            "control plane {} does not run the machined agent and cannot be upgraded: remove it from the cluster first",
             node.name
         )),
         Some(kubelet) if leaves_behind(api_server, kubelet) => Some(format!(
-            "node {} has kubelet v1.{kubelet}, which Kubernetes v1.{api_server} does not take: raise it first, or kubectl delete node {}",
+            "node {} runs kubelet v1.{kubelet}, which is too old for Kubernetes v1.{api_server}: upgrade the node first, or run kubectl delete node {}",
             node.name, node.name
         )),
         _ => None,

@@ -1,4 +1,4 @@
-//! Evidence about an API server that has been given a new minor.
+//! The health check of an API server after a minor version upgrade.
 
 use super::Part;
 use crate::desired::Desired;
@@ -7,7 +7,8 @@ use crate::observed::{Observed, Probe};
 use crate::stages::Stage;
 use crate::verdict::{Plan, Verdict};
 
-/// It counts against the new one only once that has its manifest, and while etcd answers.
+/// Checks the health of the upgraded API server. A failure counts against the new version only once
+/// its manifest is written, and only while etcd responds.
 pub fn api_server_evidence(desired: &Desired, observed: &Observed, plan: &Plan) -> Evidence {
     let kube = &observed.kube;
     let is_new =
@@ -18,12 +19,12 @@ pub fn api_server_evidence(desired: &Desired, observed: &Observed, plan: &Plan) 
     let external = desired.etcd.elsewhere && desired.etcd.machines.is_empty();
     match &kube.api_server {
         Probe::Seen(()) if is_new => Evidence::Works,
-        _ if !has_manifest => Evidence::Silence("it waits for its turn".to_owned()),
+        _ if !has_manifest => Evidence::Silence("the API server restart is waiting for the maintenance lock".to_owned()),
         _ if !external && observed.etcd.members.seen().is_none() => {
-            Evidence::Silence("etcd does not answer".to_owned())
+            Evidence::Silence("etcd is not responding".to_owned())
         }
-        Probe::Seen(()) => Evidence::Fails("the one of before still answers".to_owned()),
-        Probe::Absent => Evidence::Fails("it does not listen".to_owned()),
+        Probe::Seen(()) => Evidence::Fails("the previous API server version is still responding".to_owned()),
+        Probe::Absent => Evidence::Fails("the API server is not listening".to_owned()),
         Probe::Unreadable(why) => Evidence::Fails(why.clone()),
     }
 }

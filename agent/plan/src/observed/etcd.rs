@@ -1,4 +1,4 @@
-//! What a look sees of etcd.
+//! The observed state of etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,67 +10,74 @@ use crate::etcd_health::MemberStatus;
 use crate::maintenance_lock::LockSeen;
 use crate::membership::{Member, MemberId, Membership};
 
-/// This machine's member of etcd, and what its cluster says.
+/// The observed state of this machine's etcd member and of the etcd cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct EtcdSeen {
-    /// Whether etcd's data directory holds a member.
+    /// Whether etcd's data directory contains a member's data.
     #[serde(rename = "etcd_data")]
     pub data: Probe<()>,
-    /// This machine's etcd: `Absent` is nobody listens.
+    /// The health check of this machine's etcd. `Absent` means that nothing is listening.
     #[serde(rename = "etcd_health")]
     pub health: Probe<()>,
-    /// On a control plane that has not begun and whose etcd is on the cluster's machines of role `etcd`:
-    /// whether one of them listens.
+    /// Whether any machine with the `etcd` role is listening. Probed only on a control plane that
+    /// uses such machines and has not started yet.
     #[serde(rename = "etcd_listens")]
     pub listens: Probe<()>,
-    /// What this machine remembers of having joined etcd's cluster: its first member does once it is listed.
+    /// This machine's stored etcd membership. The cluster's first member stores one as soon as it
+    /// appears in the member list.
     pub membership: Probe<Membership>,
-    /// etcd's members, as one with a vote lists them: `Absent` is that none is known.
+    /// etcd's member list, as reported by a voter. `Absent` means that no member is known.
     pub members: Probe<Vec<Member>>,
-    /// Whether they answered in this run of the agent, and have not for less than a minute.
+    /// Whether the members responded earlier in this run of the agent, and stopped responding less
+    /// than a minute ago.
     #[serde(rename = "members_falter")]
     pub quorum_recently_lost: bool,
-    /// Alarms of who is no member any more: etcd keeps them, and takes no writes as long as there is one.
+    /// The alarms of removed members. etcd keeps such alarms, and rejects writes while any is
+    /// active.
     pub alarms_left: Vec<(MemberId, String)>,
-    /// Alarms of members.
+    /// The alarms of current members.
     pub alarms: Vec<(MemberId, String)>,
-    /// What each member that answers says of itself.
+    /// The status reported by each member that responds.
     #[serde(rename = "etcd_told")]
     pub told: BTreeMap<MemberId, MemberStatus>,
-    /// Whose databases were defragmented by this run of the agent lately.
+    /// The members that this run of the agent defragmented recently.
     pub defragmented: BTreeSet<MemberId>,
-    /// How this machine's member writes, where that is too slow.
+    /// The write latency statistics of this machine's member, if its writes are too slow.
     pub slow_writes: Option<SlowWrites>,
-    /// Whether it is too soon to hand etcd's leadership over because of that.
+    /// Whether it is too soon to transfer etcd leadership because of slow writes.
     pub leads_though_slow: bool,
-    /// On a machine that was told to bootstrap a while ago and has not begun: who has meanwhile.
+    /// Another machine that has bootstrapped the cluster in the meantime. Checked only if this
+    /// machine's own bootstrap was requested a while ago and has not started.
     pub begun_elsewhere: Option<String>,
-    /// Whether this machine's member answers on loopback, and not at the machine's address.
+    /// Whether this machine's member responds on loopback but not at the machine's current address.
     #[serde(rename = "etcd_astray")]
     pub member_at_old_address: bool,
-    /// Whether it is too soon to hand etcd's leadership over because of the virtual IP: that has just come, or
-    /// it was done lately.
+    /// Whether it is too soon to transfer etcd leadership because of the virtual IP: the IP has
+    /// just arrived, or leadership was transferred recently.
     pub keeps_leadership: bool,
-    /// Whose turn it is to be away, by the word of that member: `Absent` is nobody's.
+    /// The maintenance lock, as read from the voter that reported the member list. `Absent` means
+    /// that the lock is free.
     #[serde(rename = "turn")]
     pub maintenance_lock: Probe<LockSeen>,
-    /// Copies of etcd's data.
+    /// The state of etcd backups.
     pub backups: BackupsSeen,
 }
 
-/// What a member of etcd needed to have its log on the disk, which each write waits for.
+/// Statistics on slow write-ahead log syncs of an etcd member. Every etcd write waits for such a
+/// sync.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SlowWrites {
-    /// How often it took longer than half a second.
+    /// The number of syncs that took longer than half a second.
     pub slow: u64,
-    /// Of how many times.
+    /// The total number of syncs.
     pub all: u64,
-    /// Within so many seconds.
+    /// The length of the measurement period in seconds.
     pub seconds: u64,
 }
 
 impl EtcdSeen {
-    /// This machine's member in a list: by its number where the machine remembers one, else by its peer URL.
+    /// Finds this machine's member in `members`: by ID if a membership is stored, otherwise by peer
+    /// URL.
     pub fn own<'a>(&self, peer_url: &str, members: &'a [Member]) -> Option<&'a Member> {
         members.iter().find(|member| match self.membership.seen() {
             Some(joined) => member.id == joined.id,
@@ -78,7 +85,8 @@ impl EtcdSeen {
         })
     }
 
-    /// The number of that member, also where this look got no list: a settled machine's next look is minutes away.
+    /// Returns this machine's etcd member ID. The stored membership is tried first, because this
+    /// pass may have no member list and a settled machine's next pass is minutes away.
     pub fn own_id(&self, peer_url: &str) -> Option<MemberId> {
         let remembered = self.membership.seen().map(|joined| joined.id);
         remembered.or_else(|| Some(self.own(peer_url, self.members.seen()?)?.id))

@@ -1,4 +1,4 @@
-//! What a look sees of the machine itself.
+//! The observed state of the host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,101 +10,104 @@ use serde::{Serialize, Serializer};
 
 use super::Probe;
 
-/// The machine itself: its addresses, files and units.
+/// The observed state of the host, including its addresses, files and systemd units.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct HostSeen {
     /// The kernel's hostname.
     pub hostname: String,
-    /// The kernel's id of this boot.
+    /// The kernel's ID of the current boot.
     pub boot: String,
-    /// How long this boot has lasted.
+    /// The time since boot.
     #[serde(serialize_with = "as_seconds")]
     pub up: Duration,
-    /// The address that the document's choice falls on.
+    /// The node IP that the config selects from the machine's addresses.
     pub node_ip: Probe<IpAddr>,
-    /// All addresses of the machine but the virtual IP.
+    /// All addresses of the machine, except the virtual IP.
     pub addresses: Vec<IpAddr>,
-    /// Whether it has the virtual IP now.
+    /// Whether the machine currently holds the virtual IP.
     pub holds_virtual_ip: bool,
-    /// By path.
+    /// The observed files, by path.
     pub files: BTreeMap<String, Probe<FileSeen>>,
-    /// The content of the built-in pod network's file, to which add-ons may have appended plugins.
+    /// The content of the built-in pod network's CNI config, to which add-ons may have appended
+    /// plugins.
     #[serde(skip)]
     pub pod_network: Option<Secret>,
-    /// By leaf name.
+    /// The observed leaf certificates, by name.
     pub leaves: BTreeMap<String, Probe<LeafSeen>>,
-    /// By full unit name.
+    /// The observed systemd units, by full unit name.
     pub units: BTreeMap<String, Probe<UnitSeen>>,
-    /// The kernel's routes that this agent has made.
+    /// The kernel routes that the agent has created.
     pub routes: Probe<Vec<Route>>,
-    /// By mount point.
+    /// The size and free space of file systems, by mount point.
     pub file_systems: BTreeMap<String, Probe<Room>>,
-    /// Whether it has yet to prove itself with what it was started with: it may restart by itself.
+    /// Whether this is a trial boot that has not passed its health checks yet. If so, the machine
+    /// may reboot automatically.
     pub on_trial: bool,
 }
 
-/// A file as seen.
+/// The digest and mode of a file on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FileSeen {
-    /// Hex SHA-256 of its content.
+    /// The SHA-256 digest of the file's content, as hex.
     pub digest: String,
-    /// Permission bits.
+    /// The Unix permission bits.
     pub mode: u32,
 }
 
-/// A unit as systemd sees it.
+/// The state of a unit as reported by systemd.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct UnitSeen {
-    /// "active", "activating", "failed", …
+    /// systemd's `ActiveState`, such as "active", "activating" or "failed".
     pub active_state: String,
-    /// "running", "auto-restart", …
+    /// systemd's `SubState`, such as "running" or "auto-restart".
     pub sub_state: String,
-    /// "success", "exit-code", …
+    /// systemd's `Result`, such as "success" or "exit-code".
     pub result: String,
-    /// What its main process last ended with: an exit status or a signal.
+    /// The exit status or signal number with which the unit's main process last ended.
     pub exit_status: i32,
-    /// Automatic restarts since it was started.
+    /// The number of automatic restarts since the unit was started.
     pub restarts: u32,
-    /// Digest of its inputs when this boot's agent last (re)started it.
+    /// The digest of the unit's inputs when the agent last started or restarted the unit in this
+    /// boot.
     pub inputs: Option<String>,
 }
 
-/// A leaf certificate as seen, with its key.
+/// The observed state of a leaf certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct LeafSeen {
-    /// What the certificate says.
+    /// The fields parsed from the certificate.
     pub facts: CertificateFacts,
-    /// Whether the key beside it is its key.
+    /// Whether the private key on disk belongs to the certificate.
     pub key_matches: bool,
-    /// Whether the desired authority signed it.
+    /// Whether the certificate is signed by the desired CA.
     pub authority_matches: bool,
-    /// The last second of that authority, in Unix time.
+    /// When the desired CA expires, in Unix seconds.
     pub authority_ends: i64,
-    /// For a kubeconfig: the server it points at.
+    /// The server URL, if the certificate is part of a kubeconfig.
     pub server: Option<String>,
 }
 
-/// A way to another node's pods.
+/// A kernel route to the pods of another node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Route {
-    /// Which pods.
+    /// The destination: the other node's pod CIDR.
     pub to: IpNet,
-    /// Through which machine.
+    /// The gateway: the other node's address.
     pub via: IpAddr,
 }
 
-/// A file system's room.
+/// The size and free space of a file system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Room {
-    /// Bytes in all.
+    /// The total size in bytes.
     pub bytes: u64,
-    /// Bytes left.
+    /// The free space in bytes.
     pub free_bytes: u64,
-    /// Files that can still be made; `None` where there is no bound.
+    /// The number of free inodes, or `None` if the file system has no inode limit.
     pub free_files: Option<u64>,
 }
 
-/// `machinectl inspect` shows a number.
+/// Serializes a duration as whole seconds, so that `machinectl inspect` shows a plain number.
 fn as_seconds<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_u64(time.as_secs())
 }

@@ -1,4 +1,4 @@
-//! What a look sees of Kubernetes.
+//! The observed state of Kubernetes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,133 +10,141 @@ use serde::Serialize;
 use super::Probe;
 use crate::serving::ServingRequest;
 
-/// Kubernetes: its programs on this machine, and what its API says.
+/// The observed state of the Kubernetes components on this machine, and of the objects read from
+/// the API server.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct KubeSeen {
-    /// The local API server's `/readyz`: `Absent` is nobody listens.
+    /// The result of the local API server's `/readyz` check. `Absent` means that nothing is
+    /// listening.
     pub api_server: Probe<()>,
-    /// Kubernetes Secrets that no key of the config opens: looked for where the API server does not get ready.
+    /// The Kubernetes Secrets that no encryption key in the config can decrypt. Checked only if the
+    /// API server does not become ready.
     pub locked_secrets: Vec<String>,
-    /// Whether the cluster's endpoint answers: on a worker that has not joined, and on a control plane
-    /// with an external etcd that has no API server yet.
+    /// Whether the cluster endpoint responds. Probed on a worker that has not joined, and on a
+    /// control plane with an external etcd that has no API server yet.
     pub endpoint: Probe<()>,
-    /// On a machine that has joined: that the endpoint, by which others find the cluster, is silent.
+    /// Set if this machine has joined the cluster, but the endpoint that other machines use to find
+    /// the cluster is not responding.
     pub endpoint_silence: Option<EndpointSilence>,
-    /// The minor of the API server at that endpoint: on a worker that has yet to start its kubelet, and on a control plane that joins.
+    /// The minor version of the API server at the cluster endpoint. Read on a worker that has not
+    /// started its kubelet yet, and on a joining control plane.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_minor: Option<u16>,
-    /// The minor of the local API server, while it has yet to be ready with a new one.
+    /// The minor version of the local API server. Read only until the API server has become ready
+    /// after a minor version upgrade.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_server_minor: Option<u16>,
     /// Whether this machine has stored its Kubernetes version, which it does once it is in a cluster.
     #[serde(skip)]
     pub has_stored_minors: bool,
-    /// On a worker: its kubelet's certificate. `Unreadable` is that no control
-    /// plane machine signs one.
+    /// The state of a worker's kubelet certificate. `Unreadable` means that no control plane signs
+    /// the certificate.
     pub kubelet_certificate: Probe<()>,
-    /// Whether kubelet, restarted as desired, gives out anew what pods have of processors and memory for themselves.
+    /// Whether restarting kubelet with the desired config resets the exclusive CPU and memory
+    /// assignments of pods.
     pub kubelet_gives_anew: bool,
-    /// This machine's node.
+    /// This machine's Node object.
     pub node: Probe<NodeSeen>,
-    /// All nodes of the cluster but this one.
+    /// The Node objects of all other machines in the cluster.
     pub peers: Probe<Arc<[PeerSeen]>>,
-    /// On a control plane: requests of kubelets for serving certificates that nobody has decided on.
+    /// The pending kubelet serving CSRs. Read only on control planes.
     pub serving: Probe<Arc<[ServingRequest]>>,
-    /// What was said in this run of the agent of such requests that are left alone, by who made them.
+    /// The reasons for not approving CSRs that this run of the agent has already reported, by
+    /// requester.
     #[serde(rename = "serving_told")]
     pub serving_reported: BTreeMap<String, BTreeSet<String>>,
-    /// What is left of kube-proxy.
+    /// What remains of kube-proxy on this machine if the config disables it.
     pub proxy_left: ProxyLeft,
-    /// Digest of the objects that were last applied in this boot.
+    /// The digest of the objects that were last applied in this boot.
     pub applied: Option<String>,
-    /// When this run of the agent last gave something new to a kubelet, or a part of the control plane, that ran,
-    /// in Unix seconds; 0 where it has not.
+    /// When this run of the agent last updated a running kubelet or control plane component, in
+    /// Unix seconds; 0 if it never did.
     pub renewed: i64,
-    /// Restarts of the static pods' containers, by name.
+    /// The container restart counts of the static pods, by name.
     pub static_pods: BTreeMap<String, u32>,
 }
 
-/// What a node says of itself that it is reached by.
+/// The host names and IP addresses that a node reports in its status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct KnownBy {
-    /// Names, in small letters.
+    /// The node's host names, in lowercase.
     pub names: BTreeSet<String>,
-    /// Addresses; one of IPv4 is never written as one of IPv6.
+    /// The node's IP addresses. IPv4 addresses are never in IPv4-mapped IPv6 form.
     pub addresses: BTreeSet<IpAddr>,
 }
 
-/// This machine's node object.
+/// The observed state of this machine's Kubernetes Node object.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct NodeSeen {
-    /// Its Ready condition.
+    /// Whether the node's Ready condition is true.
     pub ready: bool,
-    /// That condition's message.
+    /// The message of the node's Ready condition.
     pub ready_message: String,
-    /// Its kubelet has said nothing for longer than the cluster waits for it.
+    /// Whether the kubelet has not reported its status within the cluster's grace period.
     pub silent: bool,
-    /// What its kubelet says that it is.
+    /// The version that the node's kubelet reports.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kubelet_version: String,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Its annotations.
     pub annotations: BTreeMap<String, String>,
-    /// Key, value, effect.
+    /// The node's taints, as key, value and effect.
     pub taints: Vec<(String, String, String)>,
-    /// Whether its CoreDNS answers; asked only while [`crate::render::DNS_NOT_READY`] is among the taints.
+    /// Whether the node's CoreDNS responds. Probed only while the node has the
+    /// [`crate::render::DNS_NOT_READY`] taint.
     pub dns: Probe<()>,
-    /// Whether this machine took it out of scheduling itself, to go down.
+    /// Whether this machine's agent cordoned the node in order to go down.
     pub cordoned_here: bool,
-    /// When it was registered, in Unix seconds; 0 where that is not said.
+    /// When the node was registered, in Unix seconds; 0 if unknown.
     pub registered: i64,
-    /// Given by the controller manager.
+    /// The pod CIDRs that the controller manager assigned to the node.
     pub pod_cidrs: Vec<IpNet>,
-    /// All its names and addresses.
+    /// All host names and IP addresses that the node reports.
     pub known_by: KnownBy,
 }
 
 impl NodeSeen {
-    /// Whether containerd has no pod network to give to pods, in kubelet's words.
+    /// Whether kubelet reports that the container runtime's pod network (CNI) is not ready.
     pub fn lacks_network(&self) -> bool {
         self.ready_message.contains("NetworkPluginNotReady")
     }
 }
 
-/// Another machine's node object.
+/// The observed state of another machine's Kubernetes Node object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct PeerSeen {
-    /// Its name.
+    /// The name of the Kubernetes node.
     pub name: String,
-    /// Whether it has a control plane's label, which no kubelet may set.
+    /// Whether the node has the control plane role label, which a kubelet cannot set itself.
     pub control_plane: bool,
-    /// The value of the label that names a worker's role, where it asks for one that it does not have, or for none.
+    /// The value of the label with which a worker requests a role, if that differs from the node's
+    /// current role. The label may also request no role.
     pub asks_role: Option<String>,
-    /// Its internal addresses.
+    /// The node's InternalIP addresses.
     pub addresses: Vec<IpAddr>,
-    /// Given by the controller manager.
+    /// The pod CIDRs that the controller manager assigned to the node.
     pub pod_cidrs: Vec<IpNet>,
-    /// All its names and addresses.
+    /// All host names and IP addresses that the node reports.
     pub known_by: KnownBy,
 }
 
-/// What is here of kube-proxy where the config wants none.
+/// What remains of kube-proxy on a machine whose config disables it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProxyLeft {
-    /// Nothing, or nothing is known.
+    /// Nothing remains, or the state is unknown.
     #[default]
     Nothing,
-    /// It runs: its pod has not ended yet, or it is somebody else's.
+    /// kube-proxy is running: its pod has not stopped yet, or someone else deployed it.
     Runs,
-    /// Its rules without itself, which lead services to pods of before.
+    /// kube-proxy is gone, but its stale rules still route Services to old pods.
     Rules,
 }
 
-/// The cluster's endpoint, where nobody of the cluster answers.
+/// An ongoing outage of the cluster endpoint: no API server of the cluster responds there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct EndpointSilence {
-    /// For so many seconds.
+    /// How long the outage has lasted, in seconds.
     pub seconds: u64,
-    /// What came instead.
+    /// The error or unexpected response from the endpoint.
     pub why: String,
 }

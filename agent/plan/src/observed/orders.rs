@@ -1,4 +1,5 @@
-//! What a look sees of orders.
+//! The observed state of requested operations: reboots, upgrades, resets, etcd operations and the
+//! bootstrap.
 
 use std::time::Duration;
 
@@ -8,35 +9,36 @@ use super::Probe;
 use crate::machine_order::MachineOrder;
 use crate::order::EtcdOrder;
 
-/// What people have ordered, and how far it is.
+/// The operations that operators have requested on this machine, and their progress.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct OrdersSeen {
-    /// The open order to go down.
+    /// The pending reboot, shutdown, upgrade or reset, if any.
     #[serde(rename = "machine_order")]
     pub machine: Option<OpenOrder>,
-    /// Whether there is one, or one is being asked for.
+    /// Whether an operation that takes the machine down is pending or is being requested.
     pub going_down: bool,
-    /// What of the control plane here has ended for it.
+    /// The control plane static pods that have been stopped for the pending operation.
     pub retire: Retire,
-    /// The last order about etcd, carried out or not.
+    /// The most recent etcd operation, whether completed or not.
     #[serde(rename = "etcd_order")]
     pub etcd: Probe<EtcdOrder>,
-    /// How far that order's new data is.
+    /// The progress of the data restore, if the etcd operation is a recovery.
     pub restored: Restored,
-    /// While such an order is open: whether an etcd has this machine's data open.
+    /// Whether an etcd process has this machine's data open. Probed only while an etcd operation is
+    /// pending.
     pub etcd_runs: Probe<()>,
-    /// Whether a bootstrap order is in the ledger and not finished.
+    /// Whether the ledger contains an unfinished bootstrap request.
     pub bootstrap_ordered: bool,
-    /// When it was, in Unix seconds; 0 where it never was.
+    /// When the bootstrap was requested, in Unix seconds; 0 if it never was.
     pub bootstrap_since: i64,
-    /// Whether that was given in an earlier boot.
+    /// Whether the bootstrap was requested in an earlier boot.
     pub bootstrap_earlier: bool,
-    /// Whether a bootstrap order was carried out once.
+    /// Whether this machine has ever completed a bootstrap.
     pub bootstrap_done: bool,
 }
 
 impl OrdersSeen {
-    /// Whether the machine is to leave its cluster by a reset.
+    /// Whether a pending reset removes the machine from its cluster.
     pub fn leaves(&self) -> bool {
         self.machine
             .as_ref()
@@ -44,21 +46,22 @@ impl OrdersSeen {
     }
 }
 
-/// An order, and what this run of the agent has seen of it. Another run repeats the steps, each of which may be done already.
+/// A pending machine operation, and its progress in this run of the agent. After an agent restart
+/// the steps are repeated, so each must tolerate being done already.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct OpenOrder {
-    /// The record.
+    /// The stored record of the operation.
     pub order: MachineOrder,
-    /// The last pass of evictions.
+    /// The state of the drain after its latest eviction pass.
     pub drain: Option<Drain>,
-    /// Since its last step.
+    /// The time since the operation's last step.
     pub idle: Duration,
-    /// Whether systemd has taken over: nothing calls it off any more.
+    /// Whether systemd has started the shutdown, after which the operation cannot be cancelled.
     pub committed: bool,
 }
 
 impl OpenOrder {
-    /// Whether pods have left, or their time is over.
+    /// Whether the drain has ended, because the pods are gone or the time is up.
     pub fn drained(&self) -> bool {
         self.drain.as_ref().is_some_and(Drain::is_over)
     }
@@ -69,9 +72,9 @@ impl OpenOrder {
 pub struct Drain {
     /// The time since the drain started.
     pub lasted: Duration,
-    /// Pods that have yet to leave.
+    /// The pods that are still on the node and must be evicted.
     pub left: Vec<String>,
-    /// The refusals that keep the machine up.
+    /// The refused evictions and errors that block the operation.
     pub held: Vec<String>,
     /// Volumes that have yet to detach.
     pub volumes: Vec<String>,
@@ -86,28 +89,29 @@ impl Drain {
     }
 }
 
-/// How far a recovery's new data is.
+/// The progress of restoring etcd's data during a recovery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restored {
-    /// Not there as a whole.
+    /// No complete restored data exists yet.
     #[default]
     Nothing,
-    /// Made, beside the old.
+    /// The restored data is complete, in a directory next to the old data.
     Whole,
-    /// etcd's data from now on.
+    /// The restored data has replaced etcd's old data.
     InPlace,
 }
 
-/// Which static pods end before a machine goes down, in this order.
+/// The control plane static pods that are stopped before a machine goes down. Each variant includes
+/// the earlier variants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Retire {
-    /// None.
+    /// No static pods are stopped.
     #[default]
     Nothing,
-    /// Controller manager and scheduler.
+    /// The controller manager and the scheduler are stopped.
     Controllers,
-    /// The API server too.
+    /// The API server is stopped as well.
     ApiServer,
 }

@@ -2,7 +2,7 @@
 
 use super::Version;
 
-/// The machine's state, as far as these checks need it.
+/// The machine state that determines whether the version in the inactive slot can be booted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootPreflight {
     /// The version in the active slot.
@@ -23,23 +23,23 @@ pub struct BootPreflight {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum BootRefusal {
-    #[error("this machine's kernel comes from outside its disk, which decides what starts")]
+    #[error("this machine boots its kernel from a hypervisor, PXE or an installer image, so the agent cannot choose the version to boot")]
     ExternalKernel,
     #[error(
-        "this machine has yet to prove itself with what it was started with: ask again in some minutes"
+        "this machine's current boot has not passed its health checks yet: retry in a few minutes"
     )]
     OnTrial,
-    #[error("a release is being prepared here: ask again when it is done")]
+    #[error("a release is being staged on this machine: retry when staging is done")]
     Staging,
-    #[error("version {version} is older than {floor}, below which nobody goes back")]
+    #[error("cannot boot version {version}: the minimum allowed version is {floor}")]
     BelowFloor { version: Version, floor: Version },
-    #[error("version {version} is not here: {inactive} is beside {running}")]
+    #[error("version {version} is not installed: the machine runs {running}, and its inactive slot holds {inactive}")]
     OtherVersion {
         version: Version,
         inactive: Version,
         running: Version,
     },
-    #[error("there is no other version beside {running}")]
+    #[error("the inactive slot is empty: only version {running} is installed")]
     EmptySlot { running: Version },
 }
 

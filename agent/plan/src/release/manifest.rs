@@ -1,105 +1,111 @@
-//! What a release file says of itself. It also says what is to be written where: an agent carries that out and derives nothing, so
-//! that today's can install the layout of a later release.
+//! The manifest of a release file. It describes the release, and specifies where each part is
+//! written. The agent follows it without deriving anything, so that a current agent can install the
+//! layout of a future release.
 
 use serde::{Deserialize, Serialize};
 
 use super::Version;
 use crate::minors::{Has, minor_of};
 
-/// The format that this agent reads. A release that an older agent would misunderstand has a higher one; fields that it can do
-/// without are passed over.
+/// The manifest format version that this agent reads. The number increases only if an older agent
+/// would misinterpret a release; unknown optional fields are ignored.
 pub const FORMAT: u32 = 1;
 
 const PRODUCT: &str = "machined";
 const ARCHITECTURE: &str = "x86-64";
 
-/// Characters that a partition's name has room for.
+/// The maximum length of a GPT partition name.
 const NAME: usize = 36;
 
-/// Where images for the firmware may lie, below the boot loader's partition.
+/// The directory of the EFI system partition to which a release may write files.
 const IMAGES: &str = "EFI/";
 
-/// A release.
+/// Describes an OS release: its version, the Kubernetes and etcd versions that it bundles, and the
+/// files to install.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
-    /// See [`FORMAT`].
+    /// The manifest's format version. See [`MANIFEST_FORMAT`].
     pub format: u32,
-    /// Whose release it is: `machined`.
+    /// The product name, which must be `machined`.
     pub product: String,
-    /// For which processors.
+    /// The CPU architecture, such as `x86-64`.
     pub architecture: String,
-    /// Its own.
+    /// The OS version of this release.
     pub version: Version,
-    /// Once it is kept, nobody goes back below this one.
+    /// The minimum allowed version: once this release has passed its health checks, the machine
+    /// refuses anything older.
     #[serde(default)]
     pub floor: Version,
-    /// The oldest that can go over to it.
+    /// The oldest OS version that can upgrade directly to this release.
     #[serde(default)]
     pub from: Version,
-    /// Its newest Kubernetes, such as `v1.37.3`.
+    /// The newest bundled Kubernetes version, such as `v1.37.3`.
     pub kubernetes: String,
-    /// Its newest etcd, such as `v3.7.4`.
+    /// The newest bundled etcd version, such as `v3.7.4`.
     pub etcd: String,
-    /// Older minors of Kubernetes that it has too, each with its patch.
+    /// The full versions of the older Kubernetes minor versions that are also bundled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub older_kubernetes: Vec<String>,
-    /// The same of etcd.
+    /// The full versions of the older etcd minor versions that are also bundled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub older_etcd: Vec<String>,
-    /// What it brings, in the order of the file.
+    /// The files to install, in the order in which they appear in the release file.
     pub parts: Vec<Part>,
-    /// How the boot loader starts it.
+    /// The kernel image and arguments with which the boot loader boots this release.
     pub start: Start,
 }
 
-/// One file of a release.
+/// One file in a release, with its digest and its destination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Part {
-    /// What it is called in the release file.
+    /// The part's name within the release file.
     pub name: String,
-    /// Its length.
+    /// The part's size in bytes.
     pub bytes: u64,
-    /// Hexadecimal.
+    /// The SHA-256 digest of the part, as lowercase hex.
     pub sha256: String,
-    /// Where it goes.
+    /// Where the part is written on the machine's disk.
     pub to: Place,
 }
 
-/// Where a part goes.
+/// Where a part of a release is written on the machine's disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Place {
-    /// The partition of this kind that the machine does not run from.
+    /// The inactive slot's partition of the given type.
     Partition(Partition),
-    /// A file on the boot loader's partition.
+    /// A file on the EFI system partition, at this relative path.
     File(String),
 }
 
-/// What a partition is once it is written.
+/// The partition that a release part is written to, and the name and UUID that it gets afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Partition {
-    /// The GPT type by which it is found.
+    /// The GPT type UUID by which the partition is found.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its new name.
+    /// The partition's new GPT name.
     pub name: String,
-    /// Its new id: half of the root hash.
+    /// The partition's new UUID, which is one half of the dm-verity root hash.
     pub id: String,
 }
 
-/// How the boot loader starts a release.
+/// The kernel image and arguments with which the boot loader boots a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
-    /// The kernel image, as its part has it.
+    /// The path of the kernel image on the EFI system partition. It must match the destination of a
+    /// part.
     pub image: String,
-    /// The arguments that are in that image: those of a config are added to them.
+    /// The kernel arguments that are built into the image. A config's arguments are appended to
+    /// them.
     pub arguments: String,
 }
 
 impl Manifest {
-    /// Of a release file, whole and of a kind that this agent can install.
+    /// Parses and validates a manifest. Fails if it is invalid, or describes a release that this
+    /// agent cannot install.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Head {
@@ -108,32 +114,32 @@ impl Manifest {
             version: Version,
         }
         let head: Head = serde_json::from_slice(bytes)
-            .map_err(|e| format!("the release's manifest cannot be read: {e}"))?;
+            .map_err(|e| format!("cannot parse the release manifest: {e}"))?;
         if head.product != PRODUCT {
             return Err(format!(
-                "it is a release of {}, not of {PRODUCT}",
+                "the file is a release of {}, not of {PRODUCT}",
                 head.product
             ));
         }
         if head.format != FORMAT {
             return Err(format!(
-                "release {} has format {}, and this machine's agent knows {FORMAT}: go over to a release in between first",
+                "release {} has manifest format {}, but this machine's agent supports only format {FORMAT}: upgrade to an intermediate release first",
                 head.version, head.format
             ));
         }
         let manifest: Self = serde_json::from_slice(bytes).map_err(|e| {
             format!(
-                "the manifest of release {} cannot be read: {e}",
+                "cannot parse the manifest of release {}: {e}",
                 head.version
             )
         })?;
         manifest
             .check()
-            .map_err(|why| format!("release {} is damaged: {why}", head.version))?;
+            .map_err(|why| format!("release {} has an invalid manifest: {why}", head.version))?;
         Ok(manifest)
     }
 
-    /// Its minors.
+    /// Returns the Kubernetes and etcd minor versions that the release bundles.
     pub fn has(&self) -> Has {
         let minors = |older: &[String], newest| {
             older
@@ -151,14 +157,15 @@ impl Manifest {
     fn check(&self) -> Result<(), String> {
         if self.architecture != ARCHITECTURE {
             return Err(format!(
-                "it is for {}, not for {ARCHITECTURE}",
+                "the release is built for {}, not for {ARCHITECTURE}",
                 self.architecture
             ));
         }
-        // A machine that kept such a release would refuse every later one below that floor.
+        // A machine that kept such a release would refuse every later release below that minimum
+        // version.
         if self.floor > self.version {
             return Err(format!(
-                "its version floor {} is above its own version {}",
+                "the minimum allowed version {} is higher than the release's own version {}",
                 self.floor, self.version
             ));
         }
@@ -168,11 +175,11 @@ impl Manifest {
                     .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
             };
             if part.sha256.len() != 64 || !hexadecimal(&part.sha256) || part.bytes == 0 {
-                return Err(format!("{} has no digest or no length", part.name));
+                return Err(format!("part {} has an invalid SHA-256 digest or a size of zero", part.name));
             }
             let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
             if part.name.is_empty() || part.name.starts_with('.') || !part.name.chars().all(plain) {
-                return Err(format!("{:?} is no name for a part", part.name));
+                return Err(format!("{:?} is not a valid name for a release part", part.name));
             }
             match &part.to {
                 Place::Partition(to) => {
@@ -184,7 +191,7 @@ impl Manifest {
                         || to.name.len() > NAME
                         || !to.name.chars().all(plain)
                     {
-                        return Err(format!("{} names no partition", part.name));
+                        return Err(format!("part {} has an invalid partition type, ID or name", part.name));
                     }
                 }
                 Place::File(path) => {
@@ -193,7 +200,7 @@ impl Manifest {
                     });
                     if !path.starts_with(IMAGES) || !steps {
                         return Err(format!(
-                            "{} has no place on the boot loader's partition",
+                            "part {} has an invalid path on the EFI system partition",
                             part.name
                         ));
                     }
@@ -204,7 +211,7 @@ impl Manifest {
         names.sort();
         names.dedup();
         if names.len() != self.parts.len() || self.partitions().count() == 0 {
-            return Err("parts are missing, or there twice".to_owned());
+            return Err("the manifest has duplicate part names, or no part for a partition".to_owned());
         }
         let starts =
             |part: &Part| matches!(&part.to, Place::File(path) if *path == self.start.image);
@@ -212,11 +219,11 @@ impl Manifest {
         if self.parts.iter().any(starts) && one_line {
             Ok(())
         } else {
-            Err("it does not say how it is started".to_owned())
+            Err("the kernel image is not among the parts, or the kernel arguments contain control characters".to_owned())
         }
     }
 
-    /// What goes to partitions.
+    /// Returns the parts that are written to partitions, each with its target partition.
     pub fn partitions(&self) -> impl Iterator<Item = (&Part, &Partition)> {
         self.parts.iter().filter_map(|part| match &part.to {
             Place::Partition(to) => Some((part, to)),
@@ -224,7 +231,7 @@ impl Manifest {
         })
     }
 
-    /// What goes to the boot loader's partition.
+    /// Returns the parts that are written to the EFI system partition, each with its path.
     pub fn files(&self) -> impl Iterator<Item = (&Part, &str)> {
         self.parts.iter().filter_map(|part| match &part.to {
             Place::File(path) => Some((part, path.as_str())),
@@ -232,7 +239,7 @@ impl Manifest {
         })
     }
 
-    /// All of it, in bytes.
+    /// Returns the total size of all parts in bytes.
     pub fn bytes(&self) -> u64 {
         self.parts
             .iter()

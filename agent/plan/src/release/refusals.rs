@@ -1,61 +1,65 @@
-//! What speaks against a release on a machine: all of it at once, before anything is written.
+//! Preflight checks for staging a release on a machine. All failed checks are reported together,
+//! before anything is written.
 
 use machine_config::MachineConfig;
 
 use super::{Manifest, Version};
 use crate::minors::Pins;
 
-/// What a machine is, as far as releases care.
+/// The machine state that the preflight checks for a release need.
 #[derive(Debug, Clone)]
 pub struct Here<'a> {
-    /// The version that runs.
+    /// The running OS version.
     pub version: Version,
-    /// Below which nobody goes back.
+    /// The minimum allowed OS version.
     pub floor: Version,
-    /// Whether a hypervisor, PXE or a medium decides what this machine starts.
+    /// Whether a hypervisor, PXE or an installer image provides the kernel.
     pub started_from_outside: bool,
-    /// A version that has not proved itself yet.
+    /// The OS version that is on trial and has not passed its health checks yet, if any.
     pub trying: Option<Version>,
-    /// The minors that it keeps to.
+    /// The Kubernetes and etcd minor versions that the machine has stored.
     pub pins: &'a Pins,
-    /// The minor of the cluster's API server, where one answers.
+    /// The minor version of the cluster's API server, if it responds.
     pub api_server: Option<u16>,
-    /// Bytes that are free where the release is kept until it is written.
+    /// The free bytes on the state partition, which holds the release until it is written to the
+    /// inactive slot.
     pub free: u64,
-    /// The config in force, as it is run.
+    /// The active config, with the component versions that the machine runs.
     pub config: &'a MachineConfig,
 }
 
-/// Bytes that stay free beside a release: the machine's state is on the same partition.
+/// The space that must stay free after storing a release, because the machine's state is on the
+/// same partition.
 const SPARE: u64 = 256 << 20;
 
-/// Why this release is not for this machine now, each with what helps; none where it is.
+/// Returns every reason why the release cannot be staged on this machine now, each with a hint. The
+/// list is empty if all checks pass.
 pub fn refusals(manifest: &Manifest, here: &Here<'_>) -> Vec<String> {
     let mut found = Vec::new();
     let version = manifest.version;
     if here.started_from_outside {
         found.push(
-            "this machine's kernel comes from outside its disk (a hypervisor, PXE or a medium), which decides what starts: \
-             start the new version there"
+            "this machine boots its kernel from a hypervisor, PXE or an installer image, so the \
+             agent cannot choose the version to boot: configure the new version there"
                 .to_owned(),
         );
     }
     if let Some(trying) = here.trying {
         found.push(format!(
-            "version {trying} has yet to prove itself here: machinectl status says how far it is"
+            "version {trying} has not passed its health checks on this machine yet: machinectl status shows the progress"
         ));
     }
     if version == here.version {
-        found.push(format!("version {version} runs here already"));
+        found.push(format!("this machine already runs version {version}"));
     } else if version < here.floor {
         found.push(format!(
-            "version {version} is older than {}, and has faults that this machine was mended of: nobody goes back below that",
+            "version {version} is older than the minimum allowed version {}, and has defects that are already fixed on this machine",
             here.floor
         ));
     }
     if here.version < manifest.from {
         found.push(format!(
-            "version {version} takes machines from {} on, and this one has {}: go over to a release in between first",
+            "version {version} requires at least version {}, but this machine runs {}: upgrade to an intermediate release first",
             manifest.from, here.version
         ));
     }
@@ -63,18 +67,21 @@ pub fn refusals(manifest: &Manifest, here: &Here<'_>) -> Vec<String> {
         .pins
         .lacking(here.config, &manifest.has(), here.api_server);
     found.extend(lacking.iter().map(|why| {
-        format!("version {version} {why}: an update keeps the minors, so take a release that has both, and raise them by a rollout")
+        format!("version {version} {why}: an OS upgrade keeps the Kubernetes and etcd minor versions, so \
+         use a release that bundles both the old and the new version, then upgrade them with a \
+         rollout")
     }));
     found.extend(no_room(manifest.bytes(), here.free));
     found
 }
 
-/// Why so many bytes do not go onto a state partition that has so many free.
+/// Returns a message if a release of `bytes` does not fit on a state partition with `free` bytes
+/// available.
 pub fn no_room(bytes: u64, free: u64) -> Option<String> {
     let needs = bytes.saturating_add(SPARE);
     (free < needs).then(|| {
         format!(
-            "it needs {} MB on the state partition, and {} MB are free: machinectl health says what fills it",
+            "the upgrade needs {} MB on the state partition, but only {} MB are free: machinectl health shows what uses the space",
             needs / 1_000_000,
             free / 1_000_000
         )

@@ -2,7 +2,8 @@
 
 use super::Version;
 
-/// What a machine knows about its two OS slots.
+/// The versions in a machine's two A/B slots, and the history that decides whether a rollback is
+/// possible.
 #[derive(Debug, Clone, Default)]
 pub struct Slots {
     /// The version in the active slot.
@@ -34,7 +35,7 @@ impl Slots {
         let running = self.running;
         let inactive = self
             .inactive
-            .ok_or_else(|| format!("there is no other version beside {running}"))?;
+            .ok_or_else(|| format!("the inactive slot is empty: only version {running} is installed"))?;
         let trial = self.last_trial.as_ref();
         let failed = trial.filter(|trial| trial.to == inactive);
         if let Some(reason) = failed.and_then(|trial| trial.failure.as_ref()) {

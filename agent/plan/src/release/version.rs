@@ -1,25 +1,30 @@
+//! The version number of an OS release.
+
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A system's version: three numbers that only rise from release to release. A build that was given none is 0.0.0.
+/// An OS version of the form `major.minor.patch`, which increases with every release. A build
+/// without a version is 0.0.0.
 ///
-/// The boot loader compares them, and they stand in names of partitions, which have room for 25 characters.
+/// The boot loader compares versions. They also appear in partition names, which have space for 25
+/// characters of version.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(try_from = "String", into = "String")]
 pub struct Version([u32; 3]);
 
-/// Seven digits: three of them and two dots fit.
+/// The largest value of one version component. Three seven-digit numbers and two dots still fit in
+/// a partition name.
 const GREATEST: u32 = 9_999_999;
 
 impl FromStr for Version {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no version: it has three numbers, such as 1.2.0");
+        let wrong = || format!("{text:?} is not a valid version: expected three numbers, such as 1.2.0");
         let mut numbers = [0; 3];
         let mut parts = text.strip_prefix('v').unwrap_or(text).split('.');
         for number in &mut numbers {

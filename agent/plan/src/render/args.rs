@@ -1,36 +1,36 @@
-//! Command-line arguments: kubeadm's defaults, replaced by the user's.
+//! Builds a component's command line from kubeadm's default arguments and the user's overrides.
 
 use machine_config::{Arg, KubernetesVersion};
 
 use super::gates;
 
-/// Arguments of one program while they are put together.
+/// A builder for the command-line arguments of one component.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Args(Vec<(String, String)>);
 
 impl Args {
-    /// No arguments yet.
+    /// Creates an empty argument list.
     #[must_use]
     pub(super) fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a default, which the user's argument of the same name will replace.
+    /// Adds a default argument. A user argument with the same name replaces it.
     pub(super) fn set(&mut self, name: &str, value: impl Into<String>) {
         self.0.push((name.to_owned(), value.into()));
     }
 
-    /// Adds a default if there is a value for it.
+    /// Adds a default argument if `condition` is true.
     pub(super) fn set_if(&mut self, condition: bool, name: &str, value: impl Into<String>) {
         if condition {
             self.set(name, value);
         }
     }
 
-    /// The final list, `--name=value` each.
+    /// Returns the final arguments, each as `--name=value`.
     ///
-    /// All of a name's defaults give way to all of the user's arguments of that name, and a name
-    /// may be repeated by the user.
+    /// The user's `extra` arguments replace all defaults with the same name. The user may repeat a
+    /// name.
     #[must_use]
     pub(super) fn finish(mut self, extra: &[Arg], version: KubernetesVersion) -> Vec<String> {
         self.0
@@ -40,7 +40,8 @@ impl Args {
             .map(|arg| (arg.name.clone(), arg.value.clone()));
         if gates::ALL_ARGUMENTS_SORTED.holds(version) {
             self.0.extend(users);
-            // The order of a repeated one means something: the first service-account-issuer signs.
+            // Sort by name only, because the order of a repeated argument matters: the first
+            // service-account-issuer signs tokens.
             self.0.sort_by(|(a, _), (b, _)| a.cmp(b));
         } else {
             self.0.sort();
@@ -53,7 +54,8 @@ impl Args {
     }
 }
 
-/// The user's last value for an argument, which is the one that most programs take.
+/// Returns the user's last value for an argument. Most programs use the last value of a repeated
+/// argument.
 #[must_use]
 pub(super) fn last<'a>(extra: &'a [Arg], name: &str) -> Option<&'a str> {
     extra

@@ -1,4 +1,4 @@
-//! What a node is trusted with: the authorities, and for a worker the token to ask for a leaf.
+//! Renders the CA certificates and keys that a machine stores, and a worker's bootstrap kubeconfig.
 
 use machine_config::{CaPair, ClusterSecrets, MachineConfig, Role};
 
@@ -6,24 +6,27 @@ use super::kubeconfig::bootstrap_kubeconfig;
 use super::{PKI, api_url};
 use crate::files::RenderedFile;
 
-/// With what a worker's kubelet asks for its first certificate.
+/// The path of the kubeconfig with which a worker's kubelet requests its first certificate.
 pub const BOOTSTRAP_KUBECONFIG: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
 
-/// The authorities' files.
+/// Renders the CA files for the machine's role.
 ///
-/// A control plane gets every authority that Kubernetes and etcd read, with its key, and the
-/// service-account key pair; of an external etcd it gets the authority's certificate and what makes a
-/// client, where kubeadm has both too. A worker gets the Kubernetes authority's certificate, no key, and a
-/// [`BOOTSTRAP_KUBECONFIG`] if there is a token: its kubelet reads that until it has a
-/// certificate of its own, and after each boot to write `kubelet.conf` anew, for which the token
-/// need not be valid any more. A machine of role `etcd` gets the certificate of etcd's. The machine
-/// API's authority is no file: the agent holds it.
+/// - A control plane gets the certificate and key of every CA that Kubernetes and etcd use, and the
+///   service account key pair. With an external etcd, it gets that etcd's CA certificate and a
+///   client certificate and key, at kubeadm's paths.
+/// - A worker gets the Kubernetes CA certificate without the key, and a [`BOOTSTRAP_KUBECONFIG`] if
+///   there is a token. Its kubelet uses that file until it has its own certificate. It also reads
+///   the file after each boot to recreate `kubelet.conf`, which works even with an expired token.
+/// - A machine with the `etcd` role gets the etcd CA certificate.
+///
+/// The machine API's CA is not rendered to a file: the agent holds it.
 #[must_use]
 pub fn authorities(config: &MachineConfig, secrets: &ClusterSecrets) -> Vec<RenderedFile> {
     match config.role() {
         Role::ControlPlane => control_plane(secrets),
         Role::Worker => worker(config, secrets),
-        // What signs its leaves the agent holds, as the machine API's.
+        // The agent holds the key that signs this machine's etcd certificates, as it does for the
+        // machine API.
         Role::Etcd => etcd(secrets),
     }
 }

@@ -1,4 +1,4 @@
-//! The built-in pod network of one node: a bridge.
+//! Renders the CNI config of the built-in pod network, which is a bridge on each node.
 
 use ipnet::IpNet;
 use machine_config::MachineConfig;
@@ -7,21 +7,21 @@ use serde_json::{Value, json};
 
 use crate::files::RenderedFile;
 
-/// Where the CNI plugins are.
+/// The directory of the CNI plugins in the OS image.
 pub(super) const CNI_BINARIES: &str = "/usr/lib/cni";
 /// Where add-ons install their CNI plugins. The image's plugins are here too.
 pub(super) const CNI_BINARIES_OF_OTHERS: &str = "/opt/cni/bin";
-/// Where containerd looks for networks.
+/// The directory in which containerd looks for CNI network configs.
 pub(super) const CNI_CONFIG: &str = "/etc/cni/net.d";
 
-/// What pods' packets have unless they are told otherwise.
+/// The MTU that pods get if the CNI config sets none.
 const USUAL_MTU: u32 = 1500;
 
-/// The network's configuration for the ranges this node was given, one per family. Pods' packets are as large as those
-/// of the link that carries them: larger ones would be lost where a tunnel or a VLAN leaves less room.
+/// Renders the CNI config for this node's pod CIDRs, one per IP family. Pods get the MTU of the
+/// node's link, because larger packets would be dropped on a tunnel or VLAN with a smaller MTU.
 ///
-/// Which addresses are in use is kept in `/run`: after a power cut no pod is left, and a list on
-/// the disk would leak an address for each one that was.
+/// Address allocations are stored in `/run`. No pod survives a power cut, so a list on disk would
+/// leak one address for each pod that was running.
 #[must_use]
 pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> RenderedFile {
     let ranges: Vec<Value> = pod_cidrs
@@ -47,8 +47,8 @@ pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> Ren
                 "type": "bridge",
                 "bridge": "cni0",
                 "isGateway": true,
-                // The plugin would hide a pod's address from pods of other nodes too: the
-                // machine's own table does it instead, see `firewall`.
+                // The plugin would also masquerade traffic to pods on other nodes. The machine's
+                // own nftables table masquerades instead; see the `firewall` module.
                 "ipMasq": false,
                 "hairpinMode": true,
                 "ipam": {
@@ -67,7 +67,8 @@ pub fn cni(config: &MachineConfig, pod_cidrs: &[IpNet], mtu: Option<u32>) -> Ren
     RenderedFile::private(format!("{CNI_CONFIG}/10-bridge.conflist"), pretty(&network))
 }
 
-/// The built-in network's file with the plugins that add-ons such as Istio have appended to it.
+/// The built-in network's CNI config, including the plugins that add-ons such as Istio have
+/// appended to it.
 pub(crate) struct ChainedNetwork {
     pub file: RenderedFile,
     /// Whether the file on the machine already has this content, in any formatting.
@@ -95,7 +96,7 @@ pub(crate) fn with_chained_plugins(own: &RenderedFile, current: &Secret) -> Opti
     })
 }
 
-/// CNI takes JSON only. `{:#}` is serde_json's indented form.
+/// Formats a value as indented JSON, which is the only format that CNI accepts.
 fn pretty(value: &Value) -> String {
     format!("{value:#}\n")
 }

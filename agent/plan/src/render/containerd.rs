@@ -1,4 +1,4 @@
-//! containerd's configuration.
+//! Renders containerd's config, its per-registry `hosts.toml` files and its environment file.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ pub(crate) const REGISTRIES: &str = "/etc/containerd/certs.d";
 /// The first line of each `hosts.toml` that the agent writes. Add-ons such as Spegel write such files too, and those are never removed.
 pub const HOSTS_MARKER: &str = "# Written by machined. Changes are overwritten.\n";
 
-/// containerd 2.4's configuration, one `hosts.toml` for each registry of which something is said, and what its unit is told.
+/// Renders the config for containerd 2.4, the environment file of its unit, and one `hosts.toml`
+/// for each registry that has settings.
 #[must_use]
 pub fn containerd(
     config: &MachineConfig,
@@ -45,7 +46,7 @@ pub fn containerd(
         let of = |host: &str| egress::registry(host, config, secrets);
         let (mut text, own) = of(registry);
         files.extend(own);
-        // containerd's word for any other.
+        // containerd uses `_default` for every registry that has no directory of its own.
         let folder = if registry.as_str() == "*" {
             "_default"
         } else {
@@ -69,8 +70,11 @@ fn binaries(config: &MachineConfig) -> [&'static str; 2] {
     }
 }
 
-/// `opt` is off because it makes a directory in `/`, which is read-only. containerd must be among
-/// the last things the kernel kills for memory: every container's shim hangs on it.
+/// Renders `config.toml` without the user's extra settings.
+///
+/// The `opt` plugin is disabled because it creates a directory in the read-only root file system.
+/// The OOM score makes containerd one of the last processes to be killed, because every container's
+/// shim depends on it.
 fn main_config(settings: &Containerd, binaries: [&str; 2]) -> String {
     let sandbox_image = quote(&settings.sandbox_image);
     let binaries = binaries.map(quote).join(", ");
@@ -110,8 +114,9 @@ SystemdCgroup = true
     )
 }
 
-/// The same with a document's fields over it. Without `required_plugins` containerd would go on without the part whose settings it
-/// refuses, and kubelet would end in its place.
+/// Merges the user's extra settings into the config. Also sets `required_plugins`: otherwise
+/// containerd would keep running without the CRI plugin if that rejects its settings, and kubelet
+/// would fail instead.
 fn with(extra: &Map<String, Value>, text: String) -> String {
     let (false, Ok(mut config)) = (extra.is_empty(), text.parse::<Table>()) else {
         return text;
@@ -133,7 +138,7 @@ fn merge(table: &mut Table, fields: &Map<String, Value>) {
     }
 }
 
-/// What is nothing in a document is not said.
+/// Converts a JSON value to TOML. Returns `None` for null, which TOML cannot represent.
 fn toml(value: &Value) -> Option<toml::Value> {
     Some(match value {
         Value::Null => return None,
@@ -152,14 +157,15 @@ fn toml(value: &Value) -> Option<toml::Value> {
     })
 }
 
-/// Mirrors in the user's order; without a `server` line, the registry itself is asked last.
+/// Renders the mirror sections of a `hosts.toml`, in the user's order. There is no `server` line,
+/// so the registry itself is tried last.
 ///
-/// `known`: what else is to be said of an endpoint's host.
+/// `host_settings` returns the additional lines for a mirror's host.
 fn hosts(mirror: &Mirror, known: impl Fn(&str) -> String) -> String {
     let endpoints = &mirror.endpoints;
     let mut text = String::new();
     for (index, endpoint) in endpoints.iter().enumerate() {
-        // TOML has no table twice.
+        // Skip duplicates, because TOML does not allow the same table twice.
         if endpoints[..index].contains(endpoint) {
             continue;
         }
@@ -170,7 +176,8 @@ fn hosts(mirror: &Mirror, known: impl Fn(&str) -> String) -> String {
             "[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n",
             quote(endpoint)
         ));
-        // containerd puts "/v2" behind any other path, and Harbor's projects are below that.
+        // Without `override_path`, containerd appends "/v2" to the path, but Harbor's project URLs
+        // already contain it.
         if mirror.override_path || endpoint.contains("/v2/") {
             text.push_str("override_path = true\n");
         }
@@ -180,7 +187,8 @@ fn hosts(mirror: &Mirror, known: impl Fn(&str) -> String) -> String {
     text
 }
 
-/// A TOML basic string: JSON's escapes are a subset of TOML's.
+/// Quotes text as a TOML basic string. JSON quoting works because its escapes are a subset of
+/// TOML's.
 fn quote(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

@@ -1,4 +1,5 @@
-//! The DNS servers that the cluster's DNS on this machine asks for all other names.
+//! Renders the list of upstream DNS servers to which CoreDNS on this machine forwards names outside
+//! the cluster.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -8,17 +9,19 @@ use machine_config::{ComponentSource, MachineConfig};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
-/// What of it a Corefile imports.
+/// The directory of the per-machine Corefile fragment that CoreDNS imports.
 pub(crate) const FORWARD_FOLDER: &str = "/etc/kubernetes/dns";
 
-/// A resolver of the C library asks no more of them, and kubelet gives a pod no more.
+/// The maximum number of upstream servers. The C library's resolver and kubelet have the same
+/// limit.
 const MOST: usize = 3;
 
-/// The part of a Corefile that is this machine's own; none where no CoreDNS runs from the OS image.
+/// Renders this machine's Corefile fragment with its upstream DNS servers. Returns `None` if
+/// CoreDNS does not run from the OS image.
 ///
-/// `forward . /etc/resolv.conf` would not do: CoreDNS ends where no server is in it, and with it the cluster's names
-/// on a machine that knows no others. And it reads that file once, where an imported one is read again when it
-/// changes.
+/// `forward . /etc/resolv.conf` is not enough, for two reasons. CoreDNS exits if that file lists no
+/// server, which would break cluster DNS on a machine without upstream servers. CoreDNS also reads
+/// that file only once, whereas it reloads an imported file when it changes.
 #[must_use]
 pub fn dns_forward(config: &MachineConfig, facts: &HostFacts) -> Option<RenderedFile> {
     let embedded = *config.component_source() == ComponentSource::Embedded;
@@ -30,7 +33,7 @@ pub fn dns_forward(config: &MachineConfig, facts: &HostFacts) -> Option<Rendered
         named => named,
     };
     let mut text = "# This machine's DNS servers: the agent keeps them as they are.\n".to_owned();
-    // Where a pod is, loopback is the pod's own.
+    // Inside a pod, a loopback address refers to the pod and not to the host.
     let servers: Vec<&IpAddr> = servers.iter().filter(|ip| !ip.is_loopback()).collect();
     if !servers.is_empty() {
         text.push_str("forward .");

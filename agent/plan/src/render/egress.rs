@@ -1,4 +1,5 @@
-//! How programs go outside: by a proxy, and as whom registries know them.
+//! Renders the settings for outgoing connections: the HTTP proxy, trusted CAs and registry
+//! credentials.
 
 use std::net::IpAddr;
 
@@ -12,16 +13,20 @@ use crate::digest::digest;
 use crate::facts::HostFacts;
 use crate::files::{Content, RenderedFile};
 
-/// What containerd's unit reads.
+/// The environment file of containerd's systemd unit.
 const ENVIRONMENT: &str = "/etc/containerd/proxy.env";
-/// Certificates and keys of registries, below containerd's folder so that they go with it.
+/// The directory for registry certificates and keys. It is inside containerd's directory so that
+/// the files are handled together with containerd's config.
 const REGISTRIES: &str = "/etc/containerd/registries";
-/// Go's programs read every file of the folder that all trust.
+/// The file with the config's additional trusted CAs. Go programs read every file in this system
+/// certificate directory.
 pub(crate) const TRUSTED: &str = "/etc/ssl/certs/machined-trusted.pem";
-/// kubelet's unit runs in this folder, where kubelet looks for whom it is to registries.
+/// The file with kubelet's registry credentials. kubelet looks for it in its working directory,
+/// which its unit sets to this directory.
 const CREDENTIALS: &str = "/var/lib/kubelet/machined/config.json";
 
-/// The certificates that the whole machine trusts, if the config has any.
+/// Renders the CA certificates that the whole machine trusts, or returns `None` if the config has
+/// none.
 pub(crate) fn trusted(config: &MachineConfig) -> Option<RenderedFile> {
     let texts: Vec<_> = config
         .trusted_cas()
@@ -31,13 +36,15 @@ pub(crate) fn trusted(config: &MachineConfig) -> Option<RenderedFile> {
     (!texts.is_empty()).then(|| RenderedFile::public(TRUSTED, texts.join("\n") + "\n"))
 }
 
-/// For pods that go outside: whom they trust is read when they start, and never again.
+/// Returns a pod annotation with a digest of the trusted CAs. Pods read the CAs only at startup, so
+/// the annotation restarts them when the CAs change.
 pub(super) fn trusts(config: &MachineConfig) -> Option<(&'static str, String)> {
     let digest = trusted(config)?.digest();
     Some(("machined/trusts", digest[..16].to_owned()))
 }
 
-/// Names and values as programs know them; none where no proxy is wanted.
+/// Returns the `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` environment variables, or an empty list
+/// if no proxy is configured.
 pub(super) fn proxy_variables(
     config: &MachineConfig,
     facts: &HostFacts,
@@ -63,7 +70,8 @@ pub(super) fn proxy_variables(
     direct.extend(ranges.map(ToString::to_string));
     direct.extend(node_subnets(config, facts).iter().map(ToString::to_string));
     direct.push(config.control_plane_endpoint().host().to_owned());
-    // What a control plane asks of etcd goes by the same way as all else of it.
+    // The API server's connections to etcd also follow the proxy variables, so etcd's addresses
+    // must be exempt.
     let etcd = config.external_etcd().into_iter().flatten();
     direct.extend(etcd.map(|endpoint| endpoint.host().to_owned()));
     let members = config.etcd_members().into_iter().flatten();
@@ -78,7 +86,8 @@ pub(super) fn proxy_variables(
     ]
 }
 
-/// By whom this machine's own programs reach a URL, with name and password; none where they go there themselves.
+/// Returns the proxy URL, including credentials, through which this machine reaches `url`. Returns
+/// `None` for a direct connection.
 pub fn proxy_for(
     config: &MachineConfig,
     facts: &HostFacts,
@@ -104,7 +113,7 @@ pub fn proxy_for(
     by.map(|(_, proxy)| proxy.clone())
 }
 
-/// Whether an exception means a host, as Go's programs understand it.
+/// Whether a `NO_PROXY` entry matches a host, following the rules of Go programs.
 fn covers(exception: &str, host: &str) -> bool {
     if let (Ok(subnet), Ok(address)) = (exception.parse::<IpNet>(), host.parse::<IpAddr>()) {
         return subnet.contains(&address);
@@ -116,7 +125,7 @@ fn covers(exception: &str, host: &str) -> bool {
     exception == "*" || (!domain.is_empty() && below) || exception == host
 }
 
-/// For the part of a URL before its `@`.
+/// Percent-encodes a user name or password for use in a URL.
 fn escaped(text: &str) -> String {
     let mut out = String::new();
     for byte in text.bytes() {
@@ -130,7 +139,8 @@ fn escaped(text: &str) -> String {
     out
 }
 
-/// What containerd is told beside its configuration. It trusts nobody new before it is started anew.
+/// Renders containerd's environment file with the proxy variables. The file also contains a digest
+/// of the trusted CAs, because containerd needs a restart to pick up new CAs.
 pub(super) fn environment(
     config: &MachineConfig,
     facts: &HostFacts,
@@ -159,14 +169,15 @@ pub(super) fn environment(
     })
 }
 
-/// What containerd is to know of a host, as lines of its `hosts.toml`, and the files that they name.
+/// Returns the TLS settings for a registry host as `hosts.toml` lines, and the certificate and key
+/// files that those lines refer to.
 pub(super) fn registry(
     host: &str,
     config: &MachineConfig,
     secrets: Option<&ClusterSecrets>,
 ) -> (String, Vec<RenderedFile>) {
     let (mut lines, mut files) = (String::new(), Vec::new());
-    // A colon and brackets are no part of a name that everybody reads alike.
+    // Replace colons and brackets, which not every tool handles the same way in a file name.
     let name = host.replace([':', '[', ']'], "_");
     let path = |end: &str| format!("{REGISTRIES}/{name}.{end}");
     let known = config.containerd().registries.get(host);
@@ -190,13 +201,13 @@ pub(super) fn registry(
     (lines, files)
 }
 
-/// Who kubelet is to registries, in Docker's form.
+/// Renders kubelet's registry credentials in the format of Docker's `config.json`.
 pub(super) fn credentials(secrets: Option<&ClusterSecrets>) -> Option<RenderedFile> {
     let mut auths = Map::new();
     for (host, client) in secrets.into_iter().flat_map(|secrets| &secrets.registries) {
         let Some(user) = &client.user else { continue };
         let pair = format!("{}:{}", user.username, user.password.expose());
-        // The name under which Docker's own clients know it.
+        // Docker clients use this key for Docker Hub.
         let host = match host.as_str() {
             "docker.io" => "https://index.docker.io/v1/",
             other => other,

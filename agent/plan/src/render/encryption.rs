@@ -1,4 +1,4 @@
-//! Encryption of Secrets at rest.
+//! Renders the API server's config for encrypting Secrets at rest.
 
 use machine_config::EncryptionKeys;
 use machine_pki::Secret;
@@ -7,16 +7,19 @@ use sha2::{Digest, Sha256};
 use super::static_pods::pki;
 use crate::files::RenderedFile;
 
-/// Without encryption: what was written before there was a key is read by it.
+/// The provider without encryption, which reads Secrets that were written before the cluster had a
+/// key.
 const PLAIN: &str = "  - identity: {}\n";
 
-/// What a Secret begins with in etcd that was encrypted by such a configuration.
+/// The prefix of a Secret's value in etcd when it is encrypted with this configuration.
 pub const ENCRYPTED: &str = "k8s:enc:secretbox:v1:key1:";
 
-/// The API server's encryption configuration, where the cluster has an encryption key.
+/// Renders the API server's EncryptionConfiguration, or returns `None` if the cluster has no
+/// encryption key.
 ///
-/// The first provider writes, and all are tried for reading. The keys have one name: it is a part of what is stored, and no
-/// machine can know which name another gave to a key.
+/// The first provider encrypts, and all providers are tried for decryption. Every key has the same
+/// name, because the name is stored with the data and a machine cannot know which name another
+/// machine gave to a key.
 #[must_use]
 pub fn encryption(keys: &EncryptionKeys) -> Option<RenderedFile> {
     keys.all().next()?;
@@ -43,8 +46,9 @@ resources:
     Some(RenderedFile::secret(path(keys), Secret::new(text)))
 }
 
-/// In a directory that the API server has mounted anyway. It reads it when it starts: while keys change, each set of them has
-/// a place of its own, and so another pod.
+/// Returns the path of the encryption config, in a directory that the API server already mounts.
+/// The API server reads the file only at startup. During a key rotation each set of keys therefore
+/// gets its own path, which changes the manifest and restarts the pod.
 fn path(keys: &EncryptionKeys) -> String {
     if keys.next.is_none() && keys.previous.is_none() {
         return pki("encryption.yaml");

@@ -1,4 +1,5 @@
-//! What this node's etcd member is started from: its static pod, or its unit's arguments.
+//! Renders the file that starts this machine's etcd member: a static pod manifest, or the arguments
+//! of a systemd unit.
 
 use machine_config::{
     ComponentSource, Endpoint, EtcdRunAs, KubernetesVersion, MachineConfig, PathType,
@@ -13,43 +14,45 @@ use super::{gates, images, join};
 use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
-/// Where etcd keeps its data.
+/// The path of etcd's data directory.
 pub const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// What `etcd.service` reads: one variable with all arguments.
+/// The environment file of `etcd.service`, in which one variable holds all of etcd's arguments.
 pub const ETCD_ARGUMENTS: &str = "/etc/etcd/etcd.env";
 
-/// Where a member serves clients.
+/// The port on which etcd serves clients.
 pub const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const METRICS_PORT: u16 = 2381;
 
-/// How this node's etcd member came to be. It only matters when etcd first starts on an empty
-/// directory, but it is part of the manifest: keep to it, or etcd is restarted for nothing.
+/// How this machine's etcd member initializes. etcd uses these settings only when it first starts
+/// on an empty data directory. They are part of the manifest, so changing them later restarts etcd
+/// needlessly.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EtcdWish {
-    /// The first member of a new cluster.
+    /// The member is the first of a new cluster.
     New {
-        /// The member's name.
+        /// The name of the etcd member.
         name: String,
     },
-    /// A member added to a cluster that exists.
+    /// The member was added to an existing cluster.
     Join {
-        /// Every member by name and peer URL, this one among them.
+        /// The name and peer URL of every member, including this one.
         initial_cluster: Vec<(String, String)>,
     },
-    /// A member whose data is here: with it etcd ignores how it is told to begin. Told this, it does
-    /// not begin at all on an empty directory, whoever starts it.
+    /// The member already has data, so etcd ignores its initial cluster settings. With these
+    /// settings etcd refuses to start on an empty data directory, no matter who starts it.
     Begun,
 }
 
-/// Where the members of other machines reach the one on this address.
+/// Returns the URL at which other etcd members reach the member on this address.
 #[must_use]
 pub fn etcd_peer_url(node_ip: std::net::IpAddr) -> String {
     url("https", node_ip, PEER_PORT)
 }
 
-/// Where a control plane asks for etcd that is on other machines; none where its own member serves it.
+/// Returns the client URLs of an etcd that runs on other machines, or `None` if the control plane
+/// uses its own member.
 #[must_use]
 pub fn etcd_endpoints(config: &MachineConfig) -> Option<Vec<String>> {
     let external = config.external_etcd();
@@ -60,14 +63,15 @@ pub fn etcd_endpoints(config: &MachineConfig) -> Option<Vec<String>> {
     })
 }
 
-/// What etcd is started from: the manifest of its static pod, or its unit's arguments, which are the same.
+/// Renders the file that starts etcd: its static pod manifest, or its unit's environment file. Both
+/// contain the same arguments.
 #[must_use]
 pub fn etcd_file(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> RenderedFile {
     let member = member(config, facts, wish);
     match config.etcd_run_as() {
         EtcdRunAs::Pod => member.file(config),
-        // No argument has anything in it that systemd would take for more than itself: such are refused
-        // with the document.
+        // No escaping is needed: config validation rejects arguments with characters that are
+        // special to systemd.
         EtcdRunAs::Unit => {
             let text = format!(
                 "ARGUMENTS=\"{}\"\n{}",
@@ -82,11 +86,13 @@ pub fn etcd_file(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> 
 fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Component {
     let source = match config.etcd_run_as() {
         EtcdRunAs::Pod => config.component_source(),
-        // A unit runs the OS image's own, wherever other programs come from.
+        // A unit always runs the etcd from the OS image, even if other components come from a
+        // registry.
         EtcdRunAs::Unit => &ComponentSource::Embedded,
     };
-    // Raising Kubernetes restarts no etcd: a registry's is the one of the document's Kubernetes, and the image's own has its arguments as
-    // kubelet's minor has them, which changes with a boot.
+    // A Kubernetes upgrade must not restart etcd. An etcd from a registry therefore follows the
+    // Kubernetes version in the config. The bundled etcd's arguments follow the kubelet's minor
+    // version, which changes only with a reboot.
     let version = match source {
         ComponentSource::Embedded => config
             .image_versions()
@@ -105,8 +111,8 @@ fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Compone
     args.set("client-cert-auth", "true");
     args.set("data-dir", ETCD_DATA);
     args.set("initial-advertise-peer-urls", &peer);
-    // Two clusters bootstrapped by mistake with the same names and addresses can then not mix, as
-    // long as they are not of one config.
+    // The token keeps two clusters apart that were accidentally bootstrapped with the same names
+    // and addresses, provided that their configs have different cluster IDs.
     args.set("initial-cluster-token", config.cluster_id());
     args.set("key-file", pki("etcd/server.key"));
     let local_client = url("https", local, CLIENT_PORT);
@@ -177,18 +183,19 @@ fn member(config: &MachineConfig, facts: &HostFacts, wish: &EtcdWish) -> Compone
         mounts,
         probes: probes(facts, traits.livez, version),
         environment: Vec::new(),
-        // The ephemeral storage that kubeadm asked for until 1.22 is left out: of a node that has just
-        // registered the API knows none, and kubelet refuses the pod for good by that.
+        // kubeadm requested ephemeral storage until 1.22, but it is omitted here. A newly
+        // registered node reports no such capacity yet, so kubelet would reject the pod
+        // permanently.
         requests: vec![("cpu", "100m"), ("memory", "100Mi")],
         annotations: vec![("kubeadm.kubernetes.io/etcd.advertise-client-urls", client)],
     }
 }
 
-/// etcd is probed where it serves its metrics, without a client certificate.
+/// Returns etcd's probes. They use the metrics port, which needs no client certificate.
 fn probes(facts: &HostFacts, livez: bool, version: KubernetesVersion) -> Probes {
     let (live, ready, startup) = if livez {
-        // kubeadm's startup probe is `/readyz`, which fails while a member has no vote: kubelet would end a learner that
-        // waits for one, over and over.
+        // kubeadm's startup probe is `/readyz`, which fails while the member is a learner. kubelet
+        // would then repeatedly kill a learner that is waiting for promotion.
         ("/livez", Some("/readyz"), "/livez")
     } else if gates::ETCD_HEALTH_QUERIES.holds(version) {
         (

@@ -1,4 +1,5 @@
-//! etcd's arguments where a document's are not taken as they stand: those of earlier versions, and where it serves metrics.
+//! Adapts the user's etcd arguments: translates the experimental flags of older etcd versions, and
+//! merges the metrics URLs.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,8 +9,8 @@ use machine_config::{Arg, ETCD_GATES};
 const EXPERIMENTAL: &str = "experimental-";
 const GATES: &str = "feature-gates";
 
-/// A document's arguments without the experimental flags, which etcd 3.7 ends with. `gates`: those that hold
-/// unless the document says otherwise.
+/// Replaces the user's `experimental-` flags, which make etcd 3.7 exit, with the equivalent flags
+/// or feature gates. `default_gates` apply unless the user overrides them.
 pub(super) fn without_experimental(extra: &[Arg], gates: &str) -> Vec<Arg> {
     let (mut kept, mut moved) = (Vec::new(), Vec::new());
     for arg in extra {
@@ -31,7 +32,7 @@ pub(super) fn without_experimental(extra: &[Arg], gates: &str) -> Vec<Arg> {
     let said = said.iter().map(|arg| arg.value.as_str());
     let all = [gates].into_iter().chain(said);
     let all = all.chain(moved.iter().map(String::as_str));
-    // What is said later holds.
+    // If a gate is set more than once, the last value wins.
     let all: BTreeMap<&str, &str> = all
         .flat_map(|some| some.split(','))
         .filter_map(|gate| gate.trim().split_once('='))
@@ -47,11 +48,12 @@ pub(super) fn without_experimental(extra: &[Arg], gates: &str) -> Vec<Arg> {
     kept
 }
 
-/// The flag for where etcd serves metrics without a client certificate.
+/// The flag that sets where etcd serves metrics without requiring a client certificate.
 pub(super) const METRICS: &str = "listen-metrics-urls";
 
-/// Where it does: on loopback (`own`), for kubelet and the agent ask for its health there, and where a document says.
-/// All addresses at that port are loopback's too: etcd would not start with both.
+/// Returns the value of `listen-metrics-urls`: the user's URLs, plus the loopback URL on which
+/// kubelet and the agent check etcd's health. The loopback URL is omitted if the user listens on
+/// all addresses at that port, because etcd would not start with both.
 pub(super) fn metrics_urls(extra: &[Arg], own: &str) -> String {
     let at = |url: &str| {
         url.trim_end_matches('/')

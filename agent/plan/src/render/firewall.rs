@@ -1,5 +1,5 @@
-//! Whom the machine lets in, and which packets of pods leave with its own address: one nftables table,
-//! and nothing of anybody else's.
+//! Renders the host firewall and the masquerading rules for pod traffic. All rules are in one
+//! nftables table, and no other table is touched.
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
@@ -17,25 +17,28 @@ use crate::files::RenderedFile;
 
 const RULES: &str = "/etc/nftables.d/machined.nft";
 
-/// Where the machine API listens.
+/// The TCP port of the machine API.
 pub const MACHINE_API_PORT: u16 = 50_000;
 
-/// The API server's `--service-node-port-range`, where it is not told otherwise.
+/// The default value of the API server's `--service-node-port-range`.
 const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
-/// What the common pod networks send from node to node: BGP, Cilium's health checks and Hubble, Typha; Geneve, VXLAN
-/// (also Flannel's and Cilium's port), WireGuard (Flannel's and Calico's, Cilium's); IP in IP and ESP.
+/// The node-to-node traffic of common CNI plugins:
+/// - TCP: BGP, Cilium health checks, Hubble and Typha.
+/// - UDP: VXLAN (including the port that Flannel and Cilium use), Geneve, and WireGuard for
+///   Flannel, Calico and Cilium.
+/// - The IP-in-IP and ESP protocols.
 const OVERLAYS: [&str; 3] = [
     "tcp dport { 179, 4240, 4244, 5473 }",
     "udp dport { 4789, 6081, 8472, 51820-51821, 51871 }",
     "meta l4proto { 4, 50 }",
 ];
 
-/// The rules, as one transaction for `nft -f`: the table as it was is gone, and as it should be is there,
-/// or nothing has changed.
+/// Renders the firewall rules as a single `nft -f` transaction, so the table is either replaced
+/// completely or left unchanged.
 #[must_use]
 pub fn firewall(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
-    // Deleting what is not there would fail: it is made first.
+    // Deleting a missing table would fail, so the script declares the table first.
     let mut text = String::from(
         "# machined's own table, whole: no other table of this host is touched.\n\
          table inet machined\ndelete table inet machined\n",
@@ -71,14 +74,15 @@ pub fn firewall(config: &MachineConfig, facts: &HostFacts) -> RenderedFile {
     RenderedFile::public(RULES, text)
 }
 
-/// Where other machines of the cluster are: the subnet of this one's own address, those that the
-/// document gives nodes, and the control planes, wherever they are.
+/// Returns the subnets in which the cluster's other machines are: this machine's own subnets, the
+/// configured node subnets, and the addresses of the control planes.
 pub(super) fn node_subnets(config: &MachineConfig, facts: &HostFacts) -> Vec<IpNet> {
-    // A document that lets a node be anywhere does not say who is one.
+    // Ignore a /0 subnet: it allows any node address, so it does not identify nodes.
     let told = config.node_ip_subnets().iter().copied();
     let told = told.filter(|net| net.prefix_len() > 0);
     let control_planes = facts.control_planes.iter().chain(config.control_planes());
-    // Other members, wherever they are, where this machine has one.
+    // If this machine runs an etcd member, also include the other members, in whichever subnet they
+    // are.
     let members = config.etcd_members().filter(|_| config.has_etcd_member());
     let machines = control_planes.chain(members.into_iter().flatten());
     let machines = machines.map(|ip| IpNet::from(*ip));
@@ -87,10 +91,12 @@ pub(super) fn node_subnets(config: &MachineConfig, facts: &HostFacts) -> Vec<IpN
     IpNet::aggregate(&all.into_iter().collect())
 }
 
-/// kubelet's, and where kube-proxy says that it is well: for nodes alone, whatever services may have.
+/// The kubelet port and kube-proxy's health port. They are open only to nodes, even if the NodePort
+/// range includes them.
 const KUBELET_PORTS: [u16; 2] = [10250, 10256];
 
-/// What the API server was told, in any of the forms that it reads.
+/// Returns the NodePort range from the API server's arguments, or the default. Accepts every format
+/// that the API server does.
 fn node_ports(config: &MachineConfig) -> RangeInclusive<u16> {
     let told = last(&config.api_server().extra_args, "service-node-port-range");
     told.and_then(port_range).unwrap_or(NODE_PORTS)
@@ -109,7 +115,7 @@ fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
     (*range.start() > 0 && range.start() <= range.end()).then_some(range)
 }
 
-/// Whose packets a rule is about.
+/// The traffic source that a rule matches.
 #[derive(Clone, Copy)]
 enum Peers {
     Nodes,
@@ -117,7 +123,7 @@ enum Peers {
 }
 
 impl Peers {
-    /// The name of its set of one family.
+    /// Returns the name of this source's nftables set for one IP family.
     fn set(self, v4: bool) -> String {
         let who = match self {
             Self::Nodes => "nodes",
@@ -127,7 +133,7 @@ impl Peers {
     }
 }
 
-/// The subnets of a family, if there are any.
+/// Returns the subnets of one IP family as a comma-separated list, or `None` if there are none.
 fn family(subnets: &[IpNet], v4: bool) -> Option<String> {
     let of_it = subnets.iter().filter(|net| net.addr().is_ipv4() == v4);
     let words = join(of_it).replace(',', ", ");
@@ -151,15 +157,16 @@ fn set(text: &mut String, source: Peers, subnets: &[IpNet]) {
     }
 }
 
-/// Of which families the machine may hold an address that is another's later: whether each is IPv4.
+/// Returns the IP family of each virtual IP that this machine may hold: `true` for IPv4.
 fn shares(config: &MachineConfig) -> impl Iterator<Item = bool> {
     let holds = config.role().is_control_plane();
     let shared = config.virtual_ips().filter(move |_| holds);
     shared.map(|ip| ip.is_ipv4())
 }
 
-/// Addresses that this machine is about to give up, by their family, put there by who gives them up: connections that exist go on, and
-/// new ones wait for who has the address next.
+/// Returns the name of the nftables set for virtual IPs that this machine is about to release. The
+/// code that releases an address adds it to the set. Existing connections then continue, while new
+/// connections are dropped and retry until the next holder has the address.
 #[must_use]
 pub const fn leaving_set(v4: bool) -> &'static str {
     if v4 { "leaving" } else { "leaving6" }
@@ -174,8 +181,9 @@ fn leaving(text: &mut String, v4: bool) {
     );
 }
 
-/// What a pod sends to whoever is no pod leaves with the node's address, since nobody else knows the
-/// way back. Pods see each other's own. What stays on the bridge is not routed at all.
+/// Writes the rules that masquerade traffic from pods to non-pod addresses, because outside hosts
+/// have no route back to pods. Pod-to-pod traffic keeps its source address, and traffic that stays
+/// on the bridge is not routed at all.
 fn masquerade(text: &mut String, pods: &[IpNet]) {
     text.push_str("    chain postrouting {\n        type nat hook postrouting priority srcnat; policy accept;\n");
     for v4 in [true, false] {
@@ -205,7 +213,8 @@ struct Chain<'a> {
 }
 
 impl Chain<'_> {
-    /// What is for this machine itself. What it forwards, pods' and services' packets, is not filtered.
+    /// Writes the input chain, which filters traffic addressed to this machine. Forwarded pod and
+    /// Service traffic is not filtered.
     fn input(
         mut self,
         config: &MachineConfig,
@@ -318,7 +327,7 @@ impl Chain<'_> {
         self.rule("meta mark & 0xf00 == 0x200 accept");
     }
 
-    /// What the document admits.
+    /// Writes the ingress rules from the config.
     fn entries(&mut self, entries: &[Ingress]) {
         for entry in entries {
             self.note(&entry.name);
@@ -363,7 +372,8 @@ impl Chain<'_> {
     }
 }
 
-/// A range without some ports in it, in order, as nftables has it; empty where nothing is left.
+/// Formats `range` without the sorted `ports` in nftables syntax. Returns an empty string if no
+/// port remains.
 fn without(range: RangeInclusive<u16>, ports: &[u16]) -> String {
     let (mut first, last) = range.into_inner();
     let mut ranges = Vec::new();

@@ -1,11 +1,12 @@
-//! What changed between Kubernetes minors, as data.
+//! The differences between Kubernetes minor versions that affect rendering, expressed as data.
 //!
-//! Each gate is the half-open range of 1.x minors in which something holds. This is the only place
-//! where a minor is compared: renderers ask a gate by its name.
+//! Each gate is the half-open range of 1.x minor versions in which a behavior applies. This is the
+//! only place that compares minor versions: renderers check a gate by name.
 
 use machine_config::KubernetesVersion;
 
-/// A range of minors, `from` included, `until` excluded.
+/// The range of Kubernetes minor versions in which a behavior applies, from `from` (inclusive) to
+/// `until` (exclusive).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gate {
     from: u16,
@@ -31,116 +32,123 @@ const fn between(from: u16, until: u16) -> Gate {
 }
 
 impl Gate {
-    /// Whether it holds in this version.
+    /// Whether the gate applies to this Kubernetes version.
     #[must_use]
     pub fn holds(self, version: KubernetesVersion) -> bool {
         (self.from..self.until).contains(&version.minor())
     }
 }
 
-// --- every control-plane pod ---
+// --- all control plane pods ---
 
-/// kubeadm sorts the user's arguments among its own, by name; from 1.36 only its own are sorted.
+/// kubeadm sorts the user's arguments together with its defaults by name. From 1.36 it sorts only
+/// the defaults.
 pub const ALL_ARGUMENTS_SORTED: Gate = until(36);
-/// Pods run under the runtime's default seccomp profile.
+/// Control plane pods run with the container runtime's default seccomp profile.
 pub const SECCOMP_DEFAULT: Gate = since(22);
-/// `priority` stands beside its class: without it the kubelet takes a static pod for priority 0, and ends it
-/// among the first at a shutdown. kubeadm has it from 1.27 only.
+/// Static pods set a numeric `priority` in addition to the priority class. Without it, kubelet
+/// assumes priority 0 and stops the pod early in a shutdown. kubeadm sets it only from 1.27.
 pub const POD_PRIORITY: Gate = since(22);
-/// Probes name their port instead of repeating its number.
+/// Probes refer to their port by name instead of by number.
 pub const NAMED_PROBE_PORT: Gate = since(34);
-/// Dual stack stands behind an alpha gate that every component must be told; beta from 1.21.
+/// Dual stack needs an alpha feature gate on every component. It is beta from 1.21.
 pub const DUAL_STACK_IS_ALPHA: Gate = until(21);
 
-/// The node authorizer lets a node read no other nodes (AuthorizeNodeWithSelectors).
+/// The node authorizer does not let a node read other Node objects (AuthorizeNodeWithSelectors).
 pub const NODES_SEE_THEMSELVES_ONLY: Gate = since(32);
 
 // --- kube-apiserver ---
 
-/// `insecure-port` must be set to 0; kubeadm drops it in 1.22, the binary refuses it from 1.24.
+/// The API server's `insecure-port` must be set to 0. kubeadm drops the flag in 1.22, and the
+/// binary rejects it from 1.24.
 pub const APISERVER_INSECURE_PORT: Gate = until(22);
-/// `authorization-config` may stand in for `authorization-mode`.
+/// The API server accepts `authorization-config` as an alternative to `authorization-mode`.
 pub const AUTHORIZATION_CONFIG: Gate = since(29);
 
 // --- kube-controller-manager ---
 
-/// `port` must be set to 0; gone from the binary in 1.24.
+/// The controller manager's `port` flag must be set to 0. The flag was removed in 1.24.
 pub const CONTROLLER_MANAGER_INSECURE_PORT: Gate = until(23);
-/// The flexvolume directory is mounted.
+/// The controller manager's pod mounts the FlexVolume plugin directory.
 pub const FLEXVOLUME: Gate = until(36);
 
 // --- kube-scheduler ---
 
-/// `port` must be set to 0; gone from the binary in 1.24.
+/// The scheduler's `port` flag must be set to 0. The flag was removed in 1.24.
 pub const SCHEDULER_INSECURE_PORT: Gate = until(23);
-/// The scheduler has `/livez` and `/readyz`; before, only `/healthz`.
+/// The scheduler serves `/livez` and `/readyz`. Older versions serve only `/healthz`.
 pub const SCHEDULER_LIVEZ: Gate = since(32);
 
 // --- etcd ---
 
-/// etcd checks its data against its peers when it starts: every 3.5 should.
+/// etcd compares its data with its peers at startup, which is recommended for every etcd 3.5.
 pub const ETCD_CORRUPT_CHECK: Gate = since(22);
 /// etcd reports progress on idle watches every 5 s, so that watch caches stay fresh.
 pub const ETCD_WATCH_PROGRESS: Gate = since(25);
-/// etcd's probes tell NOSPACE from death.
+/// etcd's probes use `/health` with query parameters, so that a NOSPACE alarm does not count as a
+/// dead member.
 pub const ETCD_HEALTH_QUERIES: Gate = between(25, 31);
-/// etcd's probes are `/livez` and `/readyz`.
+/// etcd's probes use `/livez` and `/readyz`.
 pub const ETCD_LIVEZ: Gate = since(31);
 
 // --- kubelet ---
 
-/// `container-runtime=remote` must be said, the default being Docker.
+/// kubelet needs `container-runtime=remote`, because the default is Docker.
 pub const KUBELET_CONTAINER_RUNTIME: Gate = until(26);
-/// The runtime's socket is given by flag; later it is a field of the configuration.
+/// kubelet gets the container runtime's socket as a flag. Later versions get it from the config
+/// file.
 pub const KUBELET_RUNTIME_ENDPOINT_FLAG: Gate = until(34);
-/// `pod-infra-container-image` keeps image garbage collection off the sandbox image; the binary
-/// refuses the flag from 1.35, when the runtime itself pins that image.
+/// kubelet needs `pod-infra-container-image` to protect the sandbox image from garbage collection.
+/// From 1.35 the binary rejects the flag, and the runtime pins the image itself.
 pub const KUBELET_POD_INFRA_IMAGE: Gate = until(35);
 /// Graceful node shutdown is on by default.
 pub const KUBELET_GRACEFUL_SHUTDOWN: Gate = since(21);
-/// `failCgroupV1` exists.
+/// kubelet's config has the `failCgroupV1` field.
 pub const KUBELET_FAIL_CGROUP_V1: Gate = since(31);
-/// Both families may be given as `node-ip`.
+/// kubelet's `node-ip` flag accepts one address of each IP family.
 pub const KUBELET_TWO_NODE_IPS: Gate = since(21);
-/// The kubelet of a control plane asks the API server beside it, not the cluster's endpoint.
+/// A control plane's kubelet connects to the local API server instead of the cluster endpoint.
 pub const KUBELET_LOCAL_API_SERVER: Gate = since(33);
 
 // --- objects in the cluster ---
 
-/// The kubelet's ConfigMap and its role carry the minor in their names.
+/// The names of the kubelet's ConfigMap and its Role include the minor version.
 pub const KUBELET_CONFIG_MAP_BY_MINOR: Gate = until(24);
-/// The admin kubeconfig is of the group `kubeadm:cluster-admins`, which must be bound.
+/// The admin kubeconfig uses the group `kubeadm:cluster-admins`, which needs a ClusterRoleBinding.
 pub const CLUSTER_ADMINS_GROUP: Gate = since(29);
-/// `kubeadm.k8s.io/v1beta2`.
+/// kubeadm's config uses the API version `kubeadm.k8s.io/v1beta2`.
 pub const KUBEADM_V1BETA2: Gate = until(22);
-/// `kubeadm.k8s.io/v1beta3`.
+/// kubeadm's config uses the API version `kubeadm.k8s.io/v1beta3`.
 pub const KUBEADM_V1BETA3: Gate = between(22, 31);
-/// `kubeadm.k8s.io/v1beta4`, in which arguments are lists.
+/// kubeadm's config uses the API version `kubeadm.k8s.io/v1beta4`, in which extra arguments are
+/// lists.
 pub const KUBEADM_V1BETA4: Gate = since(31);
-/// CoreDNS has a folder of its own in the registry.
+/// The CoreDNS image is at `coredns/coredns` in the registry, instead of at the top level.
 pub const COREDNS_FOLDER: Gate = since(21);
-/// CoreDNS may read EndpointSlices.
+/// CoreDNS's ClusterRole allows it to read EndpointSlices.
 pub const COREDNS_ENDPOINT_SLICES: Gate = since(21);
-/// Replicas of CoreDNS keep off each other's nodes.
+/// CoreDNS replicas use pod anti-affinity to run on different nodes.
 pub const COREDNS_ANTI_AFFINITY: Gate = since(25);
-/// CoreDNS caches no names of the cluster: it has them in memory anyway, and newer.
+/// CoreDNS does not cache cluster names, because it already has more recent data for them in
+/// memory.
 pub const COREDNS_CACHES_OTHERS_ONLY: Gate = since(32);
-/// A Service can prefer the endpoints of the client's own node (PreferSameTrafficDistribution is on).
+/// A Service can prefer endpoints on the client's own node (PreferSameTrafficDistribution is
+/// enabled).
 pub const PREFER_SAME_NODE: Gate = since(34);
-/// A DaemonSet's new pod can be ready before the old one ends (DaemonSetUpdateSurge is on).
+/// A DaemonSet can start a new pod before it stops the old pod (DaemonSetUpdateSurge is enabled).
 pub const DAEMON_SET_SURGE: Gate = since(22);
 
-// --- marks on a control-plane node ---
+// --- labels and taints of control plane nodes ---
 
-/// The label `node-role.kubernetes.io/master`.
+/// Control plane nodes have the label `node-role.kubernetes.io/master`.
 pub const MASTER_LABEL: Gate = until(24);
-/// The taint of the same name.
+/// Control plane nodes have the taint `node-role.kubernetes.io/master`.
 pub const MASTER_TAINT: Gate = until(25);
-/// What must run on a control plane tolerates it.
+/// Pods that must run on control planes tolerate the `node-role.kubernetes.io/master` taint.
 pub const MASTER_TOLERATION: Gate = until(26);
-/// The taint `node-role.kubernetes.io/control-plane`.
+/// Control plane nodes have the taint `node-role.kubernetes.io/control-plane`.
 pub const CONTROL_PLANE_TAINT: Gate = since(24);
-/// Load balancers outside leave control-plane nodes alone by this label.
+/// Control plane nodes have the label that excludes them from external load balancers.
 pub const EXCLUDE_FROM_LOAD_BALANCERS: Gate = since(21);
 
 #[cfg(test)]

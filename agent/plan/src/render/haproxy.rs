@@ -1,4 +1,5 @@
-//! The load balancer of this node: one address on loopback, behind it every API server that is ready.
+//! Renders the node-local load balancer: HAProxy listens on loopback and forwards to every ready
+//! API server.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,12 +11,14 @@ use crate::files::RenderedFile;
 
 const CONFIG: &str = "/etc/haproxy/haproxy.cfg";
 
-/// Where it listens, on loopback alone.
+/// The loopback port on which the node-local load balancer listens.
 pub const LOAD_BALANCER_PORT: u16 = 7445;
 
-/// haproxy's configuration, where the node is to have one. `joins`: this machine's member of etcd has no vote
-/// yet, and so no API server beside it. Connections that exist outlive a change of
-/// this file.
+/// Renders HAProxy's config, or returns `None` if the machine has no load balancer. Existing
+/// connections survive a change of this file.
+///
+/// `is_joining` means that this machine's etcd member is not a voter yet, so there is no local API
+/// server.
 #[must_use]
 pub fn haproxy(
     config: &MachineConfig,
@@ -27,7 +30,8 @@ pub fn haproxy(
     wanted.then(|| vec![file()])
 }
 
-/// The API as this node's clients find it.
+/// Returns the URL that clients on this node use for the Kubernetes API: the local load balancer if
+/// it is enabled, otherwise the cluster endpoint.
 #[must_use]
 pub fn api_url(config: &MachineConfig) -> String {
     if config.node_load_balancer() {
@@ -37,11 +41,15 @@ pub fn api_url(config: &MachineConfig) -> String {
     }
 }
 
-/// A worker asks all alike, and where the endpoint leads while it knows no other. A control plane
-/// keeps to its own API server, and asks the others while that is not ready; as long as it has none, a
-/// server that is up until it was checked twice would only cost time. The last of the list is
-/// asked without being checked, when no other is left: one that is too slow to be called ready may still
-/// answer.
+/// Returns the `server` entries of HAProxy's backends.
+///
+/// A worker balances across all control planes, and uses the cluster endpoint while it knows none.
+/// A control plane prefers its own API server, and uses the others while that is not ready. While
+/// it is joining, it prefers the others, because HAProxy would treat the missing local server as up
+/// until two checks have failed.
+///
+/// The final entry has no health check and is the last resort: a server that is too slow to pass
+/// its check may still respond.
 fn servers(config: &MachineConfig, facts: &HostFacts, joins: bool) -> Vec<String> {
     let control_planes = &facts.control_planes;
     let own = config.role().is_control_plane().then_some(facts.node_ip);
@@ -61,20 +69,20 @@ fn servers(config: &MachineConfig, facts: &HostFacts, joins: bool) -> Vec<String
         servers.push(format!("cp-{name} {at}{other_last}"));
     }
     let endpoint = config.control_plane_endpoint();
-    // Of the family that this machine certainly has: a name may have addresses of both.
+    // A name may resolve to both IP families, so prefer the family of the node IP.
     let family = if facts.node_ip.is_ipv4() { 4 } else { 6 };
     let lookup = format!(" init-addr none resolvers system resolve-prefer ipv{family}");
     let known = |ip: IpAddr| endpoint.port() == API_PORT && control_planes.contains(&ip);
     if own.is_none() && !endpoint.ip().is_some_and(known) {
         let backup = if servers.is_empty() { "" } else { " backup" };
-        // A name is looked up again and again, and never waited for at the start.
+        // HAProxy re-resolves a host name periodically, and does not wait for DNS at startup.
         let lookup = match endpoint.ip() {
             Some(_) => "",
             None => &lookup,
         };
         servers.push(format!("endpoint {endpoint}{lookup}{backup}"));
     }
-    // Whoever begins a cluster serves some time before it calls itself ready.
+    // A newly bootstrapped API server serves requests for some time before it reports ready.
     let other = control_planes.iter().find(|ip| Some(**ip) != own);
     let last = match own {
         Some(ip) => {
@@ -90,14 +98,18 @@ fn servers(config: &MachineConfig, facts: &HostFacts, joins: bool) -> Vec<String
     servers
 }
 
-/// The checks see what a client sees: TLS by the cluster's authority, and `/readyz`. A server that is not ready any more gets no new
-/// connections; those that exist are its own to end. One that is gone without a word is noticed by the kernel: data that
-/// is not acknowledged for 10 s, or three probes of an idle connection. One that refuses a connection is
-/// left at once, for the next check a second later to find again: without that the same connection is tried
-/// there again, after a second each time.
+/// Renders `haproxy.cfg`. The health checks act like a client: they verify TLS against the
+/// cluster's CA and request `/readyz`.
 ///
-/// Who has no rule for strangers answers 403, and serves; but so does everybody for some seconds after the start, also to who may ask, for rules
-/// are read last. So those count only where no server says that it is ready.
+/// A server that is no longer ready gets no new connections, but keeps its existing ones. The
+/// kernel detects a server that vanishes, after 10 s of unacknowledged data or three keepalive
+/// probes. A server that refuses a connection is marked down immediately and rechecked a second
+/// later; otherwise the connection would be retried there once per second.
+///
+/// An API server without an RBAC rule for anonymous requests returns 403 although it serves.
+/// However, every API server returns 403 for a few seconds after it starts, even to authorized
+/// clients, because it loads the RBAC rules last. Servers that return 403 are therefore used only
+/// if no server reports ready.
 fn text(servers: &[String]) -> String {
     let mut text = format!(
         "global
@@ -127,7 +139,7 @@ frontend kube-apiserver
     default_backend any
 "
     );
-    // The last one is not.
+    // The final entry has no health check, so it is not part of the `ready` backend.
     let checked = &servers[..servers.len().saturating_sub(1)];
     for (name, expected, interval, servers) in [
         ("ready", "200|401", "3s", checked),

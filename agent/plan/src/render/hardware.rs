@@ -1,23 +1,26 @@
-//! What is said of devices.
+//! Renders the hardware settings: udev rules, the watchdog, swap, the iSCSI initiator name and
+//! kernel arguments.
 
 use machine_config::MachineConfig;
 
 use crate::files::RenderedFile;
 
-/// A document's rules for devices.
+/// The file with the config's udev rules.
 pub const UDEV_RULES: &str = "/etc/udev/rules.d/90-machined.rules";
-/// After how long the hardware restarts a machine that hangs.
+/// The systemd drop-in that sets how long the hardware watchdog waits before it resets a hung
+/// machine.
 pub const WATCHDOG: &str = "/etc/systemd/system.conf.d/90-machined.conf";
-/// Who the machine is to storage.
+/// The file with the machine's iSCSI initiator name.
 pub const ISCSI: &str = "/etc/iscsi/initiatorname.iscsi";
 
-/// How many bytes of swap pods have.
+/// The file that holds the size of the swap space for pods, in bytes.
 pub const SWAP: &str = "/etc/machined-swap/bytes";
 
-/// What the boot loader is to add to the kernel's arguments.
+/// The file with the extra arguments that the boot loader appends to the kernel command line.
 pub const KERNEL_ARGUMENTS: &str = "/etc/kernel/cmdline";
 
-/// Its file: also where there is nothing to add, and something was added at the last start.
+/// Renders the file with the extra kernel arguments. If the config has none but the running kernel
+/// was booted with some (`booted_with_extra`), renders an empty file so that they are removed.
 #[must_use]
 pub fn kernel_arguments(config: &MachineConfig, added: bool) -> Option<RenderedFile> {
     let wanted = &config.hardware().kernel_arguments;
@@ -25,7 +28,8 @@ pub fn kernel_arguments(config: &MachineConfig, added: bool) -> Option<RenderedF
     (added || !wanted.is_empty()).then(|| RenderedFile::public(KERNEL_ARGUMENTS, text))
 }
 
-/// The files of it.
+/// Renders the files for the udev rules, watchdog, swap and iSCSI settings that the config
+/// contains.
 pub(super) fn hardware(config: &MachineConfig) -> Vec<RenderedFile> {
     let hardware = config.hardware();
     let mut files = Vec::new();

@@ -1,4 +1,4 @@
-//! Files of the host itself.
+//! Renders the host's own files: hostname, `/etc/hosts`, kernel modules and sysctls.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,17 @@ use machine_config::{MachineConfig, Network, ProxyMode};
 use super::{hardware, network, syslog, volumes};
 use crate::files::RenderedFile;
 
-/// What modules are told when they are loaded, whoever loads them.
+/// The modprobe config with the kernel module parameters. They apply no matter what loads the
+/// module.
 pub(crate) const MODULE_PARAMETERS: &str = "/etc/modprobe.d/90-machined.conf";
 
-/// What Kubernetes needs of the kernel, before the user's own settings.
+/// The sysctls that Kubernetes needs. The user's sysctls override them.
 const SYSCTLS: [(&str, &str); 9] = [
-    // Watches of many pods' logs and config: the kernel's 128 instances are soon used up.
+    // Watching the logs and config of many pods quickly exhausts the kernel's default of 128
+    // instances.
     ("fs.inotify.max_user_instances", "8192"),
-    // A node that oopsed is worth less than one that reboots. The kubelet sets these too, and
-    // refuses to start with `protectKernelDefaults` if they are otherwise.
+    // Rebooting is better than running on after a kernel oops. kubelet sets these too, and with
+    // `protectKernelDefaults` refuses to start if they differ.
     ("kernel.panic", "10"),
     ("kernel.panic_on_oops", "1"),
     // Service addresses must work between pods on the same bridge.
@@ -27,26 +29,30 @@ const SYSCTLS: [(&str, &str); 9] = [
     ("vm.panic_on_oom", "0"),
 ];
 
-/// What the kernel keeps free for moments in which it cannot wait, in kB: this on any machine once it knows huge pages, and
-/// nearly three times as much is nobody's then, a twentieth of 4 GB. Without them it would keep 8 MB there.
+/// The kernel's default `vm.min_free_kbytes` when huge pages are enabled, in kB. This reserve for
+/// allocations that cannot wait makes nearly three times as much memory unusable, which is 5% of a
+/// 4 GB machine. Without huge pages, that machine would reserve 8 MB. Small machines therefore get
+/// a lower value.
 const MOST_FREE: u64 = 66_000;
 
-/// What of these a machine needs that is no node.
+/// The default sysctls that also apply to a machine that is not a Kubernetes node.
 const OF_ANY: [&str; 2] = ["kernel.panic", "kernel.panic_on_oops"];
 
-/// Modules that must be there before the settings above can be made.
+/// The kernel modules that a node must load before the default sysctls can be set.
 const MODULES: [&str; 2] = ["overlay", "br_netfilter"];
 
-/// What kube-proxy asks for in its mode `ipvs`; other schedulers than these come when they are named.
+/// The kernel modules that kube-proxy needs in `ipvs` mode. Other IPVS schedulers are loaded on
+/// demand.
 const IPVS: [&str; 5] = ["ip_vs", "ip_vs_rr", "ip_vs_wrr", "ip_vs_sh", "nf_conntrack"];
 
-/// Name, network, time, DNS and kernel settings of the machine, which has so much memory in kB.
+/// Renders the machine's hostname, network, time, DNS and kernel settings. `memory` is the
+/// machine's memory in kB.
 #[must_use]
 pub fn host(config: &MachineConfig, memory: Option<u64>) -> Vec<RenderedFile> {
     host_with_network(config, config.network(), memory)
 }
 
-/// Like [`host`], with `network` in place of the config's interfaces, DNS and time servers.
+/// Like [`host_files`], with `network` in place of the config's interfaces, DNS and time servers.
 pub(crate) fn host_with_network(
     config: &MachineConfig,
     network: &Network,
@@ -54,12 +60,13 @@ pub(crate) fn host_with_network(
 ) -> Vec<RenderedFile> {
     let mut files = vec![
         RenderedFile::public("/etc/hostname", format!("{}\n", config.hostname())),
-        // Static binaries resolve names without nss-myhostname.
+        // Static binaries cannot use nss-myhostname, so they need this file.
         RenderedFile::public("/etc/hosts", hosts(config)),
         RenderedFile::public("/etc/modules-load.d/90-machined.conf", modules(config)),
         RenderedFile::public("/etc/sysctl.d/90-machined.conf", sysctls(config, memory)),
     ];
-    // The unit that loads modules is told by its own file, and reads this one too.
+    // The unit that loads modules is restarted only when its own file changes, and then reads this
+    // file too.
     let parameters = config.module_parameters().iter();
     let options: String = parameters
         .map(|(name, words)| format!("options {name} {words}\n"))
@@ -82,7 +89,7 @@ fn hosts(config: &MachineConfig) -> String {
     text
 }
 
-/// The modules that a config has loaded.
+/// Returns the kernel modules to load for this config.
 pub(crate) fn module_names(config: &MachineConfig) -> Vec<String> {
     let mut names: Vec<&str> = if config.role().has_node() {
         MODULES.to_vec()
@@ -106,14 +113,15 @@ pub(crate) fn module_names(config: &MachineConfig) -> Vec<String> {
 
 fn modules(config: &MachineConfig) -> String {
     let line = |name: &String| match config.module_parameters().get(name) {
-        // So that it is told where they are others.
+        // Include the parameters as a comment, so that changing them changes this file and restarts
+        // the unit.
         Some(words) => format!("# {name} {words}\n{name}\n"),
         None => format!("{name}\n"),
     };
     module_names(config).iter().map(line).collect()
 }
 
-/// The kernel parameters that a config sets on any machine.
+/// Returns the names of the sysctls that are set for this config.
 pub(crate) fn sysctl_names(config: &MachineConfig, memory: Option<u64>) -> Vec<String> {
     sysctl_settings(config, memory).into_keys().collect()
 }

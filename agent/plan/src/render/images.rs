@@ -1,4 +1,4 @@
-//! Which image a component runs from, and which etcd that is.
+//! Chooses the container image and binary for each component, and determines the etcd version.
 
 use machine_config::{
     ComponentSource, EMBEDDED_IMAGE, EtcdRunAs, KubernetesVersion, MachineConfig,
@@ -6,12 +6,12 @@ use machine_config::{
 
 use super::gates;
 
-/// Where the image's own Kubernetes binaries are.
+/// The directory of the Kubernetes binaries in the OS image.
 pub const EMBEDDED_BINARIES: &str = "/usr/lib/kubernetes/bin";
 
-/// Tags that kubeadm of a minor pins: `(minor, etcd, coredns)`. A minor without its own row takes
-/// the row above it. No row has etcd 3.5.0 to 3.5.2, which 1.22 and 1.23 were released with: they lose data when they end
-/// under load.
+/// The image tags that kubeadm pins for each Kubernetes minor version, as `(minor, etcd, coredns)`.
+/// A minor version without a row uses the previous row. etcd 3.5.0 to 3.5.2, which shipped with
+/// 1.22 and 1.23, are avoided because they can lose data if they are killed under load.
 const PINNED: [(u16, &str, &str); 17] = [
     (20, "3.4.13-0", "1.7.0"),
     (21, "3.4.13-0", "v1.8.0"),
@@ -32,10 +32,12 @@ const PINNED: [(u16, &str, &str); 17] = [
     (37, "3.7.0-0", "v1.14.6"),
 ];
 
-/// The minor of etcd 3 that an image has unless it says another, whatever the Kubernetes version.
+/// The etcd 3 minor version that an OS image is assumed to bundle if it specifies none, regardless
+/// of its Kubernetes version.
 pub const EMBEDDED_ETCD: u16 = 7;
 
-/// Where this Kubernetes is, unless it is the image's newest.
+/// Returns the directory of this Kubernetes version's binaries, or `None` if it is the image's
+/// newest version.
 #[must_use]
 pub(super) fn older_kubernetes(
     config: &MachineConfig,
@@ -45,14 +47,16 @@ pub(super) fn older_kubernetes(
     (version != runs.newest).then(|| format!("/usr/lib/kubernetes/{}", version.minor_alone()))
 }
 
-/// Where the `etcd` and `etcdutl` of this machine's member are, unless they are the image's newest.
+/// Returns the directory of the `etcd` and `etcdutl` binaries that this machine uses, or `None` if
+/// it uses the image's newest version.
 #[must_use]
 pub fn older_etcd(config: &MachineConfig) -> Option<String> {
     let runs = config.image_versions()?;
     (runs.etcd != runs.newest_etcd).then(|| format!("/usr/lib/etcd/v3.{}", runs.etcd))
 }
 
-/// The same as a line for a unit's variables; empty where they are the newest.
+/// Returns a `PATH=` line for a unit's environment file that selects an older bundled etcd. The
+/// result is empty if the machine uses the newest etcd.
 #[must_use]
 pub fn etcd_path(config: &MachineConfig) -> String {
     older_etcd(config)
@@ -60,20 +64,21 @@ pub fn etcd_path(config: &MachineConfig) -> String {
         .unwrap_or_default()
 }
 
-/// How a container gets its program.
+/// The container image and the binary that a component runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Program {
-    /// The image reference.
+    /// The container image reference.
     pub(super) image: String,
-    /// The program's name or path: the first word of the command.
+    /// The binary's name or path, which is the first word of the container's command.
     pub(super) path: String,
-    /// `Never` for what the OS image brings, or the kubelet would look for it in a registry.
+    /// The image pull policy. It is `Never` for the embedded image, because kubelet would otherwise
+    /// try to pull it from a registry.
     pub(super) pull_policy: &'static str,
-    /// The program comes from the host's read-only `/usr`, which must be mounted.
+    /// Whether the binary is in the host's read-only `/usr`, which the pod must then mount.
     pub(super) from_host: bool,
 }
 
-/// A Kubernetes component, such as `kube-apiserver`.
+/// Returns the image and binary of a Kubernetes component, such as `kube-apiserver`.
 #[must_use]
 pub(super) fn component(config: &MachineConfig, name: &str, version: KubernetesVersion) -> Program {
     match config.component_source() {
@@ -91,7 +96,8 @@ pub(super) fn component(config: &MachineConfig, name: &str, version: KubernetesV
     }
 }
 
-/// The same for a pod of any node: its path is one that all images have, and there kube-proxy is of that node's kubelet's minor.
+/// Like [`component_binary`], for a pod that may run on any node. It uses the path that exists in
+/// every OS image, where kube-proxy has the same minor version as that node's kubelet.
 #[must_use]
 pub(super) fn on_any_node(
     config: &MachineConfig,
@@ -104,7 +110,7 @@ pub(super) fn on_any_node(
     }
 }
 
-/// etcd.
+/// Returns the image and binary of etcd.
 #[must_use]
 pub(super) fn etcd(
     config: &MachineConfig,
@@ -127,7 +133,7 @@ pub(super) fn etcd(
     }
 }
 
-/// CoreDNS, which only a registry has.
+/// Returns the reference of the CoreDNS image in the registry at `prefix`.
 #[must_use]
 pub(super) fn coredns(prefix: &str, version: KubernetesVersion) -> String {
     let folder = if gates::COREDNS_FOLDER.holds(version) {
@@ -142,7 +148,7 @@ pub(super) fn coredns(prefix: &str, version: KubernetesVersion) -> String {
     )
 }
 
-/// Major and minor version of the etcd that this machine's member is.
+/// Returns the major and minor version of the etcd that this machine runs.
 #[must_use]
 pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
     match (config.component_source(), config.etcd_run_as()) {
@@ -158,21 +164,22 @@ pub fn etcd_version(config: &MachineConfig) -> (u16, u16) {
     }
 }
 
-/// What the etcd that will run understands.
+/// The features that the selected etcd version supports or should enable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EtcdTraits {
-    /// Feature gates and plain flags in place of `experimental-*`: etcd 3.6, and the only way in 3.7.
+    /// Whether to use feature gates and plain flags instead of `experimental-*` flags. etcd 3.6
+    /// supports them, and 3.7 requires them.
     pub(super) feature_gates: bool,
-    /// `/livez` and `/readyz` answer.
+    /// Whether etcd serves `/livez` and `/readyz`.
     pub(super) livez: bool,
-    /// The corruption check at start is wanted.
+    /// Whether to enable the corruption check at startup.
     pub(super) corrupt_check: bool,
-    /// Progress notifications are wanted.
+    /// Whether to enable watch progress notifications.
     pub(super) watch_progress: bool,
 }
 
-/// The traits follow the etcd that runs, not the Kubernetes version beside it: the OS image's etcd
-/// knows more than kubeadm 1.20 would ask of it.
+/// Returns the features of the etcd that will run. They depend on that etcd and not on the
+/// Kubernetes version: the OS image's etcd supports more than kubeadm 1.20 would use.
 #[must_use]
 pub(super) fn etcd_traits(source: &ComponentSource, version: KubernetesVersion) -> EtcdTraits {
     match source {

@@ -1,4 +1,5 @@
-//! The virtual IP: held by one control plane at a time, one whose API server is ready.
+//! Renders keepalived's config for the virtual IP, which one control plane with a ready API server
+//! holds at a time.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,20 +11,21 @@ use crate::facts::HostFacts;
 use crate::files::RenderedFile;
 
 const CONFIG: &str = "/etc/keepalived/keepalived.conf";
-/// What the watcher of readiness is told, as a unit's environment; see `machined readyz`.
+/// The environment file of the unit that watches the API server's readiness. See `machined readyz`.
 pub const READYZ: &str = "/etc/keepalived/readyz.env";
-/// Where it says what it finds: 0 is ready. Its unit makes the folder.
+/// The file to which the readiness watcher writes its result, where 0 means ready. The watcher's
+/// unit creates the directory.
 pub const UNREADY_FILE: &str = "/run/machined-readyz/unready";
 
-/// So many advertisements that did not come are a holder that is gone (RFC 9568, section 6.1). The
-/// watcher is as patient with an API server that does not answer at all.
+/// The number of missed VRRP advertisements after which the holder counts as down (RFC 9568,
+/// section 6.1). The readiness watcher waits equally long for an API server that does not respond.
 const MISSED_ADVERTISEMENTS: u32 = 10;
 
-/// The greatest that a packet can have: each router takes one away.
+/// The maximum TTL. Every router decrements the TTL, so a packet with this value was not forwarded.
 pub(super) const NOT_FORWARDED: u8 = 255;
 
-/// keepalived's configuration and its watcher's. `None` where no address is to be held, or the machine
-/// has none of its family on an interface.
+/// Renders keepalived's config and the readiness watcher's environment file. Returns `None` if this
+/// machine has no virtual IP to hold, or no interface with an address of the same IP family.
 #[must_use]
 pub fn keepalived(config: &MachineConfig, facts: &HostFacts) -> Option<Vec<RenderedFile>> {
     let wish = config.virtual_ip()?;
@@ -45,22 +47,28 @@ pub fn keepalived(config: &MachineConfig, facts: &HostFacts) -> Option<Vec<Rende
     })
 }
 
-/// The other control planes, by the addresses from which they speak of the virtual IP.
+/// Returns the addresses from which the other control planes send VRRP advertisements.
 pub(super) fn peers(config: &MachineConfig, facts: &HostFacts) -> BTreeSet<IpAddr> {
     let own = facts.node_ip;
-    // Also who is a control plane by the document alone: one whose Node was deleted holds the address still.
+    // Include the control planes that only the config lists: a machine whose Node was deleted may
+    // still hold the virtual IP.
     let all = facts.control_planes.iter().chain(config.control_planes());
     let others = all.filter(|ip| **ip != own && ip.is_ipv4() == own.is_ipv4());
     others.copied().collect()
 }
 
-/// All have the same priority, and none takes the address back: it moves only when its holder cannot
-/// serve. The peers are named, so that no multicast is needed; without any keepalived would fall back to it, and disturb another
-/// group of the link, so who knows no other names itself: that leaves the machine with nothing. Where the address is now is said five times
-/// a fifth of a second apart, and so once more after a second: Linux does not believe it of a neighbour that
-/// it heard of within the last one (`locktime`), and goes on asking the old holder until keepalived says it
-/// again, by default after 5 s. Only the peers are believed, and only what no router has forwarded: what a pod sends leaves with its node's
-/// address, which may be a control plane's.
+/// Renders `keepalived.conf`.
+///
+/// - All machines have the same priority and none preempts, so the address moves only when its
+///   holder cannot serve.
+/// - Peers are listed explicitly to avoid multicast. With no peers, keepalived would fall back to
+///   multicast and disturb other VRRP groups on the link. A machine without peers therefore lists
+///   itself, so that nothing leaves the machine.
+/// - Five gratuitous ARPs are sent 0.2 s apart, and repeated after one second. Linux ignores an
+///   update to a neighbour entry that is less than a second old (`locktime`), and would otherwise
+///   keep using the old holder until the default repeat after 5 s.
+/// - Only unforwarded packets from the listed peers are accepted, because a pod's traffic is
+///   masqueraded with its node's address, which may be a control plane's.
 fn text(wish: &VirtualIp, config: &MachineConfig, facts: &HostFacts, interface: &str) -> String {
     let own = facts.node_ip;
     let mut peers = peers(config, facts);

@@ -1,4 +1,4 @@
-//! Kubeconfigs, in kubeadm's shape and order.
+//! Renders kubeconfig files with the same structure and field order as kubeadm.
 
 use data_encoding::BASE64;
 use machine_pki::Secret;
@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::yaml::to_yaml;
 
-/// The user that kubeadm's bootstrap kubeconfig names.
+/// The user name in kubeadm's bootstrap kubeconfig.
 const BOOTSTRAP_USER: &str = "tls-bootstrap-token-user";
 
-/// The kubeconfig of someone with a client certificate.
+/// Renders a kubeconfig that authenticates with a client certificate.
 #[must_use]
 pub fn kubeconfig(
     cluster: &str,
@@ -28,7 +28,8 @@ pub fn kubeconfig(
     text(cluster, server, ca_pem, user, &fields)
 }
 
-/// The kubeconfig with which a worker's kubelet first asks for a certificate.
+/// Renders the kubeconfig with which a worker's kubelet requests its first certificate, using a
+/// bootstrap token.
 #[must_use]
 pub fn bootstrap_kubeconfig(cluster: &str, server: &str, ca_pem: &str, token: &Secret) -> Secret {
     let token = Secret::new(scalar(token.expose()));
@@ -41,8 +42,8 @@ pub fn bootstrap_kubeconfig(cluster: &str, server: &str, ca_pem: &str, token: &S
     )
 }
 
-/// Written line by line into one buffer that is large enough from the start, so that no copy of a
-/// key stays behind in memory that was outgrown. `fields` are not quoted.
+/// Builds the kubeconfig in one preallocated buffer, so that no reallocation leaves a copy of a key
+/// in freed memory. The values in `fields` are written without quoting.
 fn text(cluster: &str, server: &str, ca_pem: &str, user: &str, fields: &[(&str, &str)]) -> Secret {
     let ca = BASE64.encode(ca_pem.as_bytes());
     let context = scalar(&format!("{user}@{cluster}"));
@@ -84,7 +85,7 @@ fn text(cluster: &str, server: &str, ca_pem: &str, user: &str, fields: &[(&str, 
     Secret::new(out)
 }
 
-/// One YAML scalar, quoted where it must be.
+/// Formats text as one YAML scalar, quoted if necessary.
 fn scalar(text: &str) -> String {
     to_yaml(&Value::from(text)).trim_end().to_owned()
 }

@@ -1,4 +1,4 @@
-//! The kubelet's configuration and flags.
+//! Renders the kubelet's config file and command-line flags.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,15 +18,18 @@ use crate::files::RenderedFile;
 const CONFIG: &str = "/var/lib/kubelet/config.yaml";
 const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const CONTAINERD_SOCKET: &str = "unix:///run/containerd/containerd.sock";
-/// The upstream servers that systemd-resolved found, without its stub.
+/// The `resolv.conf` that lists systemd-resolved's upstream servers instead of its loopback stub.
 const RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
-/// The DNS service has the tenth address of the service range, by kubeadm's convention.
+/// The offset of the DNS Service's address in the Service range. By kubeadm's convention it is the
+/// tenth address.
 const DNS_ADDRESS: u8 = 10;
 
-/// Of the time that pods have at a shutdown, what the control plane and the network get last.
+/// The final part of the shutdown grace period, which is reserved for critical pods such as the
+/// control plane and the pod network.
 const CRITICAL: Duration = Duration::from_secs(10);
 
-/// The kubelet's files: its configuration and the flags that kubeadm's unit takes.
+/// Renders the kubelet's config file, the environment file with its flags in kubeadm's format, and
+/// its registry credentials.
 #[must_use]
 pub fn kubelet(
     config: &MachineConfig,
@@ -45,7 +48,8 @@ pub fn kubelet(
         configuration["failSwapOn"] = false.into();
         configuration["memorySwap"] = json!({ "swapBehavior": "LimitedSwap" });
     } else if facts.swap {
-        // It could not be taken away: pods are without it all the same, and a kubelet that ends over it would be worse.
+        // Swap is still active although the config disables it. Pods get no swap either way, and a
+        // kubelet that refuses to start would be worse.
         configuration["failSwapOn"] = false.into();
     }
     let own = &config.kubelet().extra_config;
@@ -54,10 +58,10 @@ pub fn kubelet(
         .and_then(go_duration)
         .is_some_and(|time| time < CRITICAL)
     {
-        // kubelet refuses a part that is longer than the whole.
+        // kubelet rejects a grace period for critical pods that exceeds the total grace period.
         configuration["shutdownGracePeriodCriticalPods"] = "0s".into();
     }
-    // kubelet does not start with both kinds of time.
+    // kubelet does not start if both the plain and the per-priority grace periods are set.
     let by_priority = own.get("shutdownGracePeriodByPodPriority");
     if by_priority.is_some_and(|list| list.as_array().is_some_and(|list| !list.is_empty()))
         && let Value::Object(fields) = &mut configuration
@@ -85,7 +89,8 @@ pub fn kubelet(
     files
 }
 
-/// kubelet counts huge pages and swap when it starts: told as lines that change with them.
+/// Returns comment lines with the huge page and swap settings. kubelet reads those capacities only
+/// at startup, so the comments make a change restart kubelet.
 fn counted(config: &MachineConfig) -> String {
     let settings = config.sysctls().iter();
     let pages = settings.filter(|(name, _)| name.contains("hugepages"));
@@ -95,7 +100,8 @@ fn counted(config: &MachineConfig) -> String {
     pages.chain(swap).collect()
 }
 
-/// What holds for every kubelet of the cluster that is of this version.
+/// Returns the KubeletConfiguration fields that are the same for every kubelet of this version in
+/// the cluster.
 pub(super) fn cluster_configuration(config: &MachineConfig, version: KubernetesVersion) -> Value {
     let mut configuration = json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -106,7 +112,8 @@ pub(super) fn cluster_configuration(config: &MachineConfig, version: KubernetesV
             "x509": { "clientCAFile": format!("{PKI}/ca.crt") },
         },
         "authorization": { "mode": "Webhook" },
-        // containerd is told the same; two managers of one cgroup tree lose pods.
+        // This must match containerd's cgroup driver: with two managers of one cgroup tree, pods
+        // get lost.
         "cgroupDriver": "systemd",
         "clusterDNS": dns_address(config).map(|ip| vec![ip.to_string()]),
         "clusterDomain": config.dns_domain(),
@@ -124,14 +131,15 @@ pub(super) fn cluster_configuration(config: &MachineConfig, version: KubernetesV
         configuration["failCgroupV1"] = true.into();
     }
     if gates::KUBELET_GRACEFUL_SHUTDOWN.holds(version) {
-        // Ordinary pods have 20 of these seconds, then the control plane and the network 10.
+        // Ordinary pods get the first 20 s, and the control plane and the pod network get the last
+        // 10 s.
         configuration["shutdownGracePeriod"] = "30s".into();
         configuration["shutdownGracePeriodCriticalPods"] = "10s".into();
     }
     configuration
 }
 
-/// The address of the cluster's DNS service.
+/// Returns the ClusterIP of the cluster's DNS Service.
 pub(super) fn dns_address(config: &MachineConfig) -> Option<IpAddr> {
     let first = config.service_subnets().first()?;
     match first.network() {
@@ -157,7 +165,7 @@ fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
         "container-runtime",
         "remote",
     );
-    // The node keeps its name even while DHCP or a missing /etc/hostname gives the host another.
+    // The node keeps its name even if DHCP or a missing /etc/hostname changes the host's name.
     args.set("hostname-override", config.hostname().as_str());
     args.set("node-ip", node_ips(config, facts));
     let labels: Vec<String> = kubelet
@@ -179,8 +187,8 @@ fn flags(config: &MachineConfig, facts: &HostFacts) -> Vec<String> {
 }
 
 fn node_ips(config: &MachineConfig, facts: &HostFacts) -> String {
-    // A document that names one address leaves the other family's to be found: without it the node
-    // has no way for that family's pods.
+    // Even if the config sets one node IP, detect an address of the other family. Without it, the
+    // node has no route for that family's pods.
     let first = config.kubelet().node_ip.unwrap_or(facts.node_ip);
     let has = |v4: bool| {
         config
@@ -197,7 +205,7 @@ fn node_ips(config: &MachineConfig, facts: &HostFacts) -> String {
     join([Some(first), second].into_iter().flatten())
 }
 
-/// For a double-quoted value in a systemd environment file.
+/// Escapes a flag for use inside a double-quoted value in a systemd environment file.
 fn escape(flag: &str) -> String {
     let mut escaped = String::with_capacity(flag.len());
     for letter in flag.chars() {
@@ -209,7 +217,8 @@ fn escape(flag: &str) -> String {
     escaped
 }
 
-/// RFC 7396: objects merge, null removes, anything else replaces, lists whole.
+/// Applies a JSON merge patch (RFC 7396): objects are merged, null removes a key, and any other
+/// value, including a list, replaces the old value.
 pub(super) fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
         *target = patch.clone();

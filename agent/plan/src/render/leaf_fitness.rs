@@ -1,4 +1,5 @@
-//! Whether the leaf that is there still is the one that should be.
+//! Checks whether an existing leaf certificate still matches its specification, or must be
+//! reissued.
 
 use std::fmt::Display;
 
@@ -9,45 +10,48 @@ use super::leaves::Leaf;
 
 const HOUR: i64 = 60 * 60;
 
-/// Why a leaf must be made anew.
+/// The reason why a leaf certificate must be reissued.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Why {
-    /// It is an authority's certificate.
+    /// The certificate is a CA certificate.
     IsAuthority,
-    /// Its CN is another.
+    /// The certificate has the wrong common name (CN).
     CommonName {
-        /// The one it has.
+        /// The certificate's actual common name.
         found: String,
     },
-    /// Its O values are others, and so are its rights.
+    /// The certificate has the wrong organizations (O), which are the groups that determine its
+    /// permissions.
     Organizations {
-        /// The ones it has.
+        /// The certificate's actual organizations.
         found: Vec<String>,
     },
-    /// It is for something else.
+    /// The certificate has the wrong key usage (server, client or both).
     Usage,
-    /// Names or addresses are missing from it.
+    /// The certificate lacks required DNS names or IP addresses.
     Names {
-        /// What is missing.
+        /// The missing DNS names and IP addresses.
         missing: Vec<String>,
     },
-    /// It is no longer valid.
+    /// The certificate has expired.
     Expired,
-    /// Its time for renewal has come.
+    /// The certificate is due for renewal.
     Renewal,
-    /// It becomes valid only in the future: the clock was, or is, wrong.
+    /// The certificate is not valid yet, because the clock was or is wrong.
     Clock,
 }
 
 impl Leaf {
-    /// Whether the certificate that is there is still right; `now`, and when its authority ends, in Unix seconds.
+    /// Checks whether the existing certificate `found` can stay in use. `now` and the CA's expiry
+    /// time `ca_not_after` are in Unix seconds.
     ///
-    /// Names and addresses that it has beyond the wanted ones do no harm: an address that comes
-    /// and goes is no reason to make a new one each time. Whether its key is beside it and the
-    /// wanted authority signed it takes the files, so the observation says it.
+    /// Extra names and addresses are harmless, so an address that comes and goes does not cause a
+    /// reissue each time. The key and the CA signature are not checked here: that needs the files,
+    /// so the observed state reports it.
     ///
     /// # Errors
-    /// The first reason to make it anew.
+    ///
+    /// Returns the first reason to reissue the certificate.
     pub fn wanted(
         &self,
         found: &CertificateFacts,
@@ -100,13 +104,15 @@ fn lives(
     if now >= not_after {
         return Err(Why::Expired);
     }
-    // Each begins some minutes before it is made: the clock has been set back, and others refuse it until then.
+    // Certificates are backdated by a few minutes, so the clock must have been set back. Peers
+    // reject the certificate until it becomes valid.
     if not_before > now {
         return Err(Why::Clock);
     }
     let life = not_after.saturating_sub(not_before);
     let asked = i64::try_from(wanted.lifetime.as_secs()).unwrap_or(i64::MAX);
-    // No leaf outlives its authority: making new ones that live no longer, at two thirds of ever less time, would not end.
+    // A leaf certificate cannot outlive its CA. Skip a renewal that would hardly extend the
+    // lifetime, or renewals would repeat at ever shorter intervals.
     let anew = now.saturating_add(asked).min(authority_ends);
     if anew <= not_after.saturating_add(HOUR.min(asked / 10)) {
         return Ok(());
@@ -119,7 +125,8 @@ fn lives(
     }
 }
 
-/// Leaves of a day at half, so that an outage of twelve hours is survived; leaves of a year at two
+/// Returns the age at which a certificate is renewed. One-day certificates are renewed at half of
+/// their lifetime, to survive a twelve-hour outage. One-year certificates are renewed at two
 /// thirds, which leaves four months.
 fn renewal_after(life: i64, wanted: &LeafRequest) -> i64 {
     if wanted.lifetime <= Lifetime::MACHINE_API {
@@ -132,17 +139,17 @@ fn renewal_after(life: i64, wanted: &LeafRequest) -> i64 {
 impl Display for Why {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::IsAuthority => write!(f, "it is an authority's certificate"),
-            Self::CommonName { found } => write!(f, "its common name is \"{found}\""),
-            Self::Organizations { found } if found.is_empty() => write!(f, "it names no group"),
-            Self::Organizations { found } => write!(f, "it names the group {}", found.join(", ")),
-            Self::Usage => write!(f, "it is not for the wanted use (server, client or both)"),
-            Self::Names { missing } => write!(f, "it does not name {}", missing.join(", ")),
-            Self::Expired => write!(f, "it expired"),
-            Self::Renewal => write!(f, "its renewal is due"),
+            Self::IsAuthority => write!(f, "the existing certificate is a CA certificate"),
+            Self::CommonName { found } => write!(f, "the existing certificate has the wrong common name \"{found}\""),
+            Self::Organizations { found } if found.is_empty() => write!(f, "the existing certificate has no group (organization)"),
+            Self::Organizations { found } => write!(f, "the existing certificate has the wrong groups: {}", found.join(", ")),
+            Self::Usage => write!(f, "the existing certificate has the wrong usage (server, client or both)"),
+            Self::Names { missing } => write!(f, "the existing certificate is not valid for {}", missing.join(", ")),
+            Self::Expired => write!(f, "the existing certificate has expired"),
+            Self::Renewal => write!(f, "the existing certificate is due for renewal"),
             Self::Clock => write!(
                 f,
-                "it begins in the future: the clock was wrong when it was made, or is now"
+                "the existing certificate is not valid yet: the clock was wrong when it was issued, or is wrong now"
             ),
         }
     }

@@ -1,8 +1,8 @@
-//! The table of every leaf a node holds.
+//! Specifies every leaf certificate that a machine holds.
 //!
-//! Keys of leaves are made on the node and never leave it, so a leaf here is what to ask for and
-//! where to put it. A worker asks for none: it has no authority's key, and its kubelet gets its
-//! certificate from the cluster.
+//! Private keys are generated on the machine and never leave it, so each entry describes the
+//! certificate to request and where to store it. A worker has no entries: it has no CA key, and its
+//! kubelet gets its certificate from the cluster.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,52 +16,53 @@ use super::organizations as groups;
 use super::{API_PORT, KUBERNETES, PKI, api_url, gates};
 use crate::facts::HostFacts;
 
-/// The leaf that the API server serves with.
+/// The name of the API server's serving certificate.
 pub const API_SERVER: &str = "apiserver";
-/// The leaf that a control plane's kubelet serves with.
+/// The name of the serving certificate of a control plane's kubelet.
 pub const KUBELET_SERVER: &str = "kubelet-server";
-/// As what an API server is known to etcd.
+/// The name of the API server's client certificate for etcd.
 const API_SERVERS_CLIENT: &str = "apiserver-etcd-client";
 
-/// A certificate that this node makes, signs and keeps.
+/// The specification of a leaf certificate that this machine issues and stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Leaf {
-    /// Its name among the node's leaves: the file's below its directory, without ending.
+    /// The certificate's name: its file path relative to the PKI directory without the extension,
+    /// or its kubeconfig's file name.
     pub name: &'static str,
-    /// Who signs it.
+    /// The CA that signs the certificate.
     pub authority: AuthorityKind,
-    /// What it says.
+    /// The certificate's subject, usage, alternative names and lifetime.
     pub request: LeafRequest,
-    /// Where it goes.
+    /// Where the certificate and its key are stored.
     pub place: Place,
 }
 
-/// Where a leaf goes.
+/// Where a leaf certificate and its key are stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Place {
-    /// Two PEM files.
+    /// The certificate and the key are separate PEM files.
     Pair {
-        /// The certificate's path.
+        /// The path of the certificate file.
         certificate: String,
-        /// The key's path.
+        /// The path of the private key file.
         key: String,
     },
-    /// Both inside a kubeconfig.
+    /// The certificate and the key are embedded in a kubeconfig.
     Kubeconfig {
-        /// The file's path.
+        /// The path of the kubeconfig.
         path: String,
-        /// The API server it points at.
+        /// The API server URL in the kubeconfig.
         server: String,
-        /// The user's name in it.
+        /// The user name in the kubeconfig.
         user: String,
-        /// The cluster's name in it.
+        /// The cluster name in the kubeconfig.
         cluster: String,
     },
 }
 
 impl Leaf {
-    /// Where its kubeconfig points, if it is in one.
+    /// Returns the API server URL if the certificate is stored in a kubeconfig.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
         match &self.place {
@@ -71,9 +72,10 @@ impl Leaf {
     }
 }
 
-/// Every leaf of this node that an authority on it signs; none on a worker.
+/// Returns every leaf certificate that this machine signs with its own CA keys. The list is empty
+/// on a worker.
 ///
-/// The machine API's own leaf is not among them: see [`machine_api_leaf`].
+/// The machine API's certificate is not included: see [`machine_api_leaf`].
 #[must_use]
 pub fn leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
     let mut leaves = match config.role() {
@@ -87,8 +89,10 @@ pub fn leaves(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
     leaves
 }
 
-/// What a control plane's kubelet serves with, where it looks for it. It would sign one itself, by a key that takes a
-/// second of a processor, and keep that beyond its end. None where it asks the cluster for one.
+/// Returns the serving certificate for a control plane's kubelet, at kubelet's default path.
+/// Otherwise kubelet would create a self-signed certificate, spending a second of CPU time on the
+/// key, and would keep it after it expires. Returns `None` if kubelet requests its serving
+/// certificate from the cluster.
 fn kubelet_server(config: &MachineConfig, facts: &HostFacts) -> Option<Leaf> {
     let asks = config.kubelet().extra_config.get("serverTLSBootstrap");
     if asks.is_some_and(|asks| asks == true) {
@@ -108,8 +112,9 @@ fn kubelet_server(config: &MachineConfig, facts: &HostFacts) -> Option<Leaf> {
     })
 }
 
-/// The kubeconfig on a control plane that may do everything from the first moment. From 1.29 on
-/// that is not `admin.conf`: its group must first be bound, by someone who may.
+/// Returns the path of the control plane's kubeconfig that has full access from the start. From
+/// 1.29 this is `super-admin.conf`, because the group of `admin.conf` first needs a role binding
+/// from an authorized user.
 #[must_use]
 pub fn cluster_admin_kubeconfig(version: KubernetesVersion) -> String {
     let name = if gates::CLUSTER_ADMINS_GROUP.holds(version) {
@@ -120,8 +125,9 @@ pub fn cluster_admin_kubeconfig(version: KubernetesVersion) -> String {
     format!("{KUBERNETES}/{name}.conf")
 }
 
-/// The leaf of the machine API, for every role. The agent holds it in memory. A control plane also
-/// answers to the cluster's endpoint, where workers ask for certificates.
+/// Returns the request for the machine API's certificate, which every role has and the agent keeps
+/// in memory. On a control plane it also covers the cluster endpoint, where workers request
+/// certificates.
 #[must_use]
 pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafRequest {
     let mut names = Names::new([config.hostname().as_str()], addresses);
@@ -139,13 +145,14 @@ pub fn machine_api_leaf(config: &MachineConfig, addresses: &[IpAddr]) -> LeafReq
     }
 }
 
-/// What the kubelet of a node proves itself by: the node authorizer knows it by name and group.
+/// Returns the request for a kubelet's client certificate. The node authorizer identifies the
+/// kubelet by the user name and group in it.
 #[must_use]
 pub fn kubelet_leaf(node: &str, version: KubernetesVersion) -> LeafRequest {
     client(&node_user(node), groups::NODES, version)
 }
 
-/// The name that a node's kubelet has in its certificate.
+/// Returns the Kubernetes user name of a node's kubelet, as it appears in the client certificate.
 #[must_use]
 pub fn node_user(node: &str) -> String {
     format!("system:node:{node}")
@@ -161,7 +168,8 @@ fn pairs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
         names.ips.insert(facts.node_ip);
         names.add_loopback();
         names.add(extra);
-        // A member dials its peers with what it also serves with, so both usages in both.
+        // An etcd member also uses its serving certificate to connect to its peers, so both
+        // certificates need both usages.
         names.into_request(node, Vec::new(), Usage::Both)
     };
     [
@@ -192,7 +200,7 @@ fn pairs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
     .into_iter()
     .filter(|(name, authority, _)| match (config.role(), *authority) {
         (Role::Etcd, _) => name.starts_with("etcd/"),
-        // Whoever runs an external etcd has given what it takes to be its client.
+        // The operator of an external etcd supplies the client certificate.
         (_, Etcd) if config.external_etcd().is_some() => false,
         (_, Etcd) => config.has_etcd_member() || *name == API_SERVERS_CLIENT,
         _ => true,
@@ -235,8 +243,9 @@ fn api_server(config: &MachineConfig, facts: &HostFacts) -> LeafRequest {
     names.into_request("kube-apiserver", Vec::new(), Usage::Server)
 }
 
-/// Whether a control plane's kubelet asks the API server beside it and no other. With a load balancer it goes
-/// through that also while the API server beside it is not ready.
+/// Whether a control plane's kubelet connects only to the API server on the same machine. With a
+/// node-local load balancer it uses that instead, and keeps working while the local API server is
+/// not ready.
 #[must_use]
 pub fn kubelet_keeps_to_its_own(config: &MachineConfig) -> bool {
     gates::KUBELET_LOCAL_API_SERVER.holds(*config.kubernetes_version())
@@ -246,7 +255,8 @@ pub fn kubelet_keeps_to_its_own(config: &MachineConfig) -> bool {
 fn kubeconfigs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
     let version = *config.kubernetes_version();
     let everyone = config.control_plane_endpoint().url();
-    // Controller manager and scheduler keep to the API server of their own version, beside them.
+    // The controller manager and the scheduler use the local API server, which has their own
+    // version.
     let port = API_PORT;
     let local = format!("https://{}", std::net::SocketAddr::new(facts.node_ip, port));
     let kubelet_server = if kubelet_keeps_to_its_own(config) {
@@ -276,8 +286,8 @@ fn kubeconfigs(config: &MachineConfig, facts: &HostFacts) -> Vec<Leaf> {
             &local,
         ),
     ];
-    // kubeadm writes this on the first node only. Here no node is special, and each holds the
-    // authority's key anyway, which is worth more.
+    // kubeadm writes this file on the first node only. Here all control planes are equal, and each
+    // already holds the CA key, which grants more.
     if gates::CLUSTER_ADMINS_GROUP.holds(version) {
         let user = "kubernetes-super-admin";
         table.insert(
@@ -309,7 +319,7 @@ fn client(
     Names::default().into_request(common_name, groups::of(table, version), Usage::Client)
 }
 
-/// The address of the service `kubernetes`: the first of its range.
+/// Returns the first address of the Service range, which belongs to the `kubernetes` Service.
 fn first_address(range: &machine_config::IpNet) -> Option<IpAddr> {
     let address = match range.network() {
         IpAddr::V4(base) => std::net::Ipv4Addr::from(u32::from(base).checked_add(1)?).into(),
@@ -318,7 +328,7 @@ fn first_address(range: &machine_config::IpNet) -> Option<IpAddr> {
     range.contains(&address).then_some(address)
 }
 
-/// Subject alternative names while they are put together.
+/// A builder for a certificate's subject alternative names.
 #[derive(Default)]
 struct Names {
     dns: BTreeSet<String>,

@@ -1,19 +1,20 @@
-//! Bonds, VLANs, bridges and routing domains, as systemd-networkd makes them.
+//! Renders the systemd-networkd files for virtual interfaces: bonds, VLANs, bridges and VRFs.
 
 use machine_config::{Interface, InterfaceSelector, Made, Network};
 
 use super::network::{line, section};
 use crate::files::RenderedFile;
 
-/// How the file that makes an interface is named, before and after its name.
+/// The parts of a `.netdev` file's path before and after the interface name.
 const MAKES: [&str; 2] = ["/etc/systemd/network/10-machined-", ".netdev"];
 
-/// The interface that a file makes, if it makes one: it has to go with the file, for networkd leaves it.
+/// Returns the interface that the `.netdev` file at `path` creates, or `None` for other files. The
+/// agent must delete the interface together with the file, because networkd does not.
 pub(crate) fn made_by(path: &str) -> Option<&str> {
     path.strip_prefix(MAKES[0])?.strip_suffix(MAKES[1])
 }
 
-/// The name of an interface that the machine makes.
+/// Returns the name of a virtual interface, or `None` for a physical interface.
 pub(super) fn name(interface: &Interface) -> Option<&str> {
     match (&interface.made, &interface.selector) {
         (Some(_), InterfaceSelector::Name(name)) => Some(name),
@@ -21,7 +22,8 @@ pub(super) fn name(interface: &Interface) -> Option<&str> {
     }
 }
 
-/// What makes them, and puts cards into them.
+/// Renders the `.netdev` file of each virtual interface, and a `.network` file for each member NIC
+/// that has no entry of its own.
 pub(super) fn files(network: &Network) -> Vec<RenderedFile> {
     let mut files = Vec::new();
     for interface in &network.interfaces {
@@ -44,7 +46,8 @@ pub(super) fn files(network: &Network) -> Vec<RenderedFile> {
     files
 }
 
-/// What an interface carries, as lines of its `[Network]`.
+/// Returns the `[Network]` settings that attach `interface` to the VLANs, bond, bridge or VRF on
+/// top of it.
 pub(super) fn above<'a>(
     interface: &Interface,
     network: &'a Network,
@@ -74,7 +77,8 @@ fn device(name: &str, made: &Made) -> String {
     let mut text = String::from("[NetDev]\n");
     line(&mut text, "Name", name);
     line(&mut text, "Kind", master(made).to_ascii_lowercase());
-    // Else networkd makes one of its name and the machine's id, and DHCP gives another address than to the card.
+    // Otherwise networkd derives a MAC address from the interface name and the machine ID, and DHCP
+    // assigns a different IP address than it gives to the NIC.
     if let Some(InterfaceSelector::HardwareAddress(address)) = made.members().first()
         && !matches!(made, Made::Vrf { .. })
     {
@@ -84,7 +88,7 @@ fn device(name: &str, made: &Made) -> String {
         Made::Bond(bond) => {
             section(&mut text, "Bond");
             line(&mut text, "Mode", bond.mode);
-            // Without it a card that lost its link stays in use.
+            // Without link monitoring, a NIC that has lost its link stays in use.
             line(&mut text, "MIIMonitorSec", "100ms");
             if let Some(policy) = bond.hash_policy {
                 line(&mut text, "TransmitHashPolicy", policy);
@@ -106,7 +110,8 @@ fn device(name: &str, made: &Made) -> String {
     text
 }
 
-/// A card that is in a bond or bridge. Its present hardware address may be that one's.
+/// Renders the `.network` file for a member NIC of a bond or bridge. It matches on the permanent
+/// MAC address, because the NIC's current address may be that of the bond or bridge.
 fn member(card: &InterfaceSelector, made: &Made, name: &str, mtu: Option<u32>) -> String {
     let mut text = String::from("[Match]\n");
     match card {

@@ -1,4 +1,4 @@
-//! Labels and taints of the node.
+//! Computes the labels, annotations and taints of this machine's Node object.
 
 use std::collections::BTreeMap;
 
@@ -10,35 +10,36 @@ use machine_config::{
 
 use super::gates;
 
-/// What should be on the Node object. The kubelet sets its part only when it first registers and
-/// may not set role labels at all, so the agent sees to all of it.
+/// The labels, annotations and taints that a Node object should have. The agent maintains all of
+/// them, because kubelet sets its share only at first registration and may not set role labels at
+/// all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeMarks {
-    /// Labels.
     pub labels: BTreeMap<String, String>,
-    /// Annotations.
     pub annotations: BTreeMap<String, String>,
-    /// Taints.
     pub taints: Vec<Taint>,
-    /// Keys of the role's taints that it does not have, though an earlier version or config may have given it one.
+    /// The keys of the control plane taints that the node must not have, although an earlier
+    /// version or config may have added them.
     pub untainted: Vec<&'static str>,
 }
 
-/// What to change of a node; all else of it stays.
+/// A patch to a node's labels, annotations and taints. Anything that it does not mention stays
+/// unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(into = "Shown")]
 pub struct NodeChange {
-    /// Labels to set, and without a value to take away.
+    /// The labels to set, or to remove if the value is `None`.
     pub labels: BTreeMap<String, Option<String>>,
-    /// Annotations, likewise.
+    /// The annotations to set, or to remove if the value is `None`.
     pub annotations: BTreeMap<String, Option<String>>,
-    /// Taints to have: key, value, effect.
+    /// The taints to add, as key, value and effect.
     pub taints: Vec<(String, String, String)>,
-    /// Taints to take away: key, effect.
+    /// The taints to remove, as key and effect.
     pub untaint: Vec<(String, String)>,
 }
 
-/// A change as `plan` shows it: what is set as pairs, and what goes by its keys.
+/// The form in which `machinectl plan` prints a [`NodePatch`]: additions as pairs, and removals as
+/// keys.
 #[derive(Serialize)]
 struct Shown {
     labels: Vec<(String, String)>,
@@ -75,26 +76,29 @@ impl From<NodeChange> for Shown {
     }
 }
 
-/// The annotation that lists what a node has by its machine's config: that goes with the config, and all else stays.
+/// The annotation that lists the labels, annotations and taints that came from the machine config.
+/// Only these are removed when the config no longer has them.
 pub const FROM_CONFIG: &str = "machined/from-config";
 
-/// What it says.
+/// The value of [`FROM_CONFIG_ANNOTATION`]: the keys of the node metadata that came from the
+/// machine config.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FromConfig {
-    /// Keys.
+    /// The keys of the labels that the config set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<String>,
-    /// Keys.
+    /// The keys of the annotations that the config set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub annotations: Vec<String>,
-    /// Keys and effects.
+    /// The key and effect of each taint that the config set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<(String, String)>,
 }
 
 impl FromConfig {
-    /// By a node's annotations. What is not understood lists nothing.
+    /// Parses the keys from a node's annotations. A missing or invalid annotation gives empty
+    /// lists.
     #[must_use]
     pub fn read(annotations: &BTreeMap<String, String>) -> Self {
         let said = annotations.get(FROM_CONFIG);
@@ -105,13 +109,16 @@ impl FromConfig {
 
 const ROLE: &str = "node-role.kubernetes.io/control-plane";
 const OLD_ROLE: &str = "node-role.kubernetes.io/master";
-/// By which a worker asks the control planes for the label of its role, with the label's value.
+/// The annotation with which a worker asks the control planes to set its role label. Its value is
+/// the requested label value.
 pub const ASKS_ROLE: &str = "machined/worker-role";
-/// What it says there when it is to have that label no longer: no label has such a value.
+/// The value of [`WORKER_ROLE_ANNOTATION`] that requests removal of the role label. It is not a
+/// valid label value, so it cannot be mistaken for one.
 pub const NO_ROLE: &str = "-";
 const NO_LOAD_BALANCER: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// The labels and taints that kubeadm of the version gives a node of the role, and the user's.
+/// Returns the node's labels, annotations and taints: those that kubeadm sets for this role and
+/// Kubernetes version, plus the user's.
 #[must_use]
 pub fn node_marks(config: &MachineConfig) -> NodeMarks {
     let version = *config.kubernetes_version();
@@ -141,7 +148,8 @@ pub fn node_marks(config: &MachineConfig) -> NodeMarks {
             .cloned()
             .collect(),
         annotations: annotations.keys().cloned().collect(),
-        // A worker registers with them, and may not change them later.
+        // A worker registers with its taints and is not allowed to change them later, so they are
+        // not tracked.
         taints: if config.role().is_control_plane() {
             config
                 .kubelet()
@@ -176,7 +184,8 @@ pub fn node_marks(config: &MachineConfig) -> NodeMarks {
     }
 }
 
-/// The taints a node keeps. It registers with them, so that no pod gets onto a control plane before it is marked.
+/// Returns the node's permanent taints. The node registers with them, so that no pod is scheduled
+/// on a control plane before it is tainted.
 pub(super) fn taints(config: &MachineConfig) -> Vec<Taint> {
     let version = *config.kubernetes_version();
     let mut taints = config.kubelet().taints.clone();
@@ -195,15 +204,17 @@ pub(super) fn taints(config: &MachineConfig) -> Vec<Taint> {
     taints
 }
 
-/// Keeps workloads off a new node until its CoreDNS answers. kubelet registers the node with it, and the agent takes
-/// it away.
+/// The taint that keeps workloads off a new node until its CoreDNS responds. kubelet registers the
+/// node with it, and the agent removes it.
 pub const DNS_NOT_READY: &str = "machined/dns-not-ready";
 
-/// The taints a node registers with. The first node of a cluster gets its first pods in the second in which it is Ready,
-/// when nothing resolves names yet; a worker's pods ask the control planes' CoreDNS meanwhile.
+/// Returns the taints with which a node registers. A schedulable control plane also gets
+/// [`DNS_NOT_READY`]: a cluster's first node receives pods as soon as it is Ready, before DNS
+/// works. Workers do not need it, because their pods use the control planes' CoreDNS meanwhile.
 pub(super) fn first_taints(config: &MachineConfig) -> Vec<Taint> {
     let mut taints = taints(config);
-    // Only what tolerates every taint may be needed for it: the CoreDNS of the image, and the built-in network.
+    // The taint is safe only if everything that DNS needs tolerates all taints. This holds for the
+    // bundled CoreDNS with the built-in network.
     if config.role().is_control_plane()
         && config.allow_scheduling_on_control_planes()
         && config.has_dns()
@@ -219,7 +230,7 @@ pub(super) fn first_taints(config: &MachineConfig) -> Vec<Taint> {
     taints
 }
 
-/// The taints of a control-plane node in this version.
+/// Returns the keys of the taints that a control plane node has in this Kubernetes version.
 pub(super) fn role_taint_keys(version: KubernetesVersion) -> impl Iterator<Item = &'static str> {
     [
         (gates::MASTER_TAINT, OLD_ROLE),
@@ -230,15 +241,16 @@ pub(super) fn role_taint_keys(version: KubernetesVersion) -> impl Iterator<Item 
     .map(|(_, key)| key)
 }
 
-/// The taints that what must run on such a node tolerates: the later one ahead of its time, and the old one for a
-/// version longer, as nodes lose it one by one.
+/// Returns the keys of the taints that pods on control planes must tolerate. The new key is
+/// tolerated before nodes have it, and the old key for one version longer, because nodes are
+/// upgraded one at a time.
 pub(super) fn role_keys(version: KubernetesVersion) -> impl Iterator<Item = &'static str> {
     let old = gates::MASTER_TOLERATION.holds(version).then_some(OLD_ROLE);
     old.into_iter().chain([ROLE])
 }
 
-/// Labels below Kubernetes' own domains that a kubelet may set on its node; it refuses to start
-/// with any other of them.
+/// The labels in Kubernetes' own domains that a kubelet may set on its node. kubelet refuses to
+/// start with any other label in those domains.
 const ALLOWED: [&str; 10] = [
     "kubernetes.io/hostname",
     "kubernetes.io/arch",

@@ -1,8 +1,8 @@
-//! Every file and object that a config calls for, as text. Pure: the same inputs give the same
-//! bytes, on the node and in `machinectl render` alike.
+//! Renders every file and Kubernetes object that a config requires. Rendering is pure: the same
+//! inputs give the same bytes, on the node and in `machinectl render`.
 //!
-//! What kubeadm does is followed, by version; what differs on purpose is listed with its reason in
-//! `tests/conformance/differences/`.
+//! The output follows kubeadm for each Kubernetes version. Intentional differences are listed with
+//! their reasons in `tests/conformance/differences/`.
 
 mod args;
 mod authorities;
@@ -88,14 +88,15 @@ pub(crate) use syslog::SYSLOG;
 pub use volumes::VOLUMES;
 pub use yaml::to_yaml;
 
-/// Kubernetes' directory.
+/// The directory of Kubernetes' config files and kubeconfigs.
 pub const KUBERNETES: &str = "/etc/kubernetes";
-/// Its keys and certificates.
+/// The directory of Kubernetes' certificates and keys.
 pub const PKI: &str = "/etc/kubernetes/pki";
-/// The port every API server of ours listens on; a load balancer before it may have another.
+/// The port on which every API server listens. A load balancer in front of the API servers may use
+/// another port.
 pub const API_PORT: u16 = 6443;
 
-/// Values in one argument, separated by commas.
+/// Joins values with commas, for use in a single command-line argument.
 fn join(values: impl IntoIterator<Item = impl Display>) -> String {
     let words: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
     words.join(",")

@@ -1,4 +1,4 @@
-//! systemd-networkd, -resolved and -timesyncd.
+//! Renders the config files of systemd-networkd, systemd-resolved and systemd-timesyncd.
 
 use std::fmt::Write;
 
@@ -7,13 +7,13 @@ use machine_config::{Interface, InterfaceSelector, Network};
 use super::{join, links};
 use crate::files::RenderedFile;
 
-/// One file an interface, and the machine's DNS and time servers where the config names any.
+/// Renders one `.network` file per interface, plus the DNS and NTP settings if the config has any.
 #[must_use]
 pub fn network(network: &Network) -> Vec<RenderedFile> {
     let mut files = links::files(network);
     for (place, interface) in network.interfaces.iter().enumerate() {
-        // networkd takes the first file that matches, by name: ten is after two. What the machine makes comes first, for
-        // a pattern such as `en*` may fit it too.
+        // networkd uses the first matching file in name order, so the index is zero-padded. Virtual
+        // interfaces sort first, because a pattern such as `en*` could match them too.
         let path = match links::name(interface) {
             Some(name) => format!("/etc/systemd/network/09-machined-{name}.network"),
             None => format!("/etc/systemd/network/10-machined-{place:02}.network"),
@@ -51,7 +51,7 @@ fn words<T: std::fmt::Display>(values: &[T]) -> String {
 
 fn interface_file(interface: &Interface, network: &Network) -> String {
     let mut text = String::from("[Match]\n");
-    // Whatever is made on a card may have its address, such as bridges and VLANs: only the card is meant.
+    // Bridges and VLANs on top of a NIC may share its MAC address, so match only the physical NIC.
     match &interface.selector {
         InterfaceSelector::Name(name) => line(&mut text, "Name", name),
         InterfaceSelector::HardwareAddress(address) => {
@@ -75,11 +75,12 @@ fn interface_file(interface: &Interface, network: &Network) -> String {
         yes_no(interface.dhcp)
     };
     line(&mut text, "DHCP", asks);
-    // What others put on it stays when its file changes: the virtual IP, and next hops of routing daemons.
+    // When the file changes, keep what other programs added to the interface, such as the virtual
+    // IP and the next hops of routing daemons.
     line(&mut text, "KeepConfiguration", "static");
     let (above, addresses) = (links::above(interface, network), &interface.addresses);
     if !interface.dhcp && addresses.is_empty() {
-        // It only carries others.
+        // The interface only carries other interfaces, so it needs no address.
         line(&mut text, "LinkLocalAddressing", "no");
     }
     for (key, name) in above {
@@ -89,22 +90,25 @@ fn interface_file(interface: &Interface, network: &Network) -> String {
         line(&mut text, "IPv6AcceptRA", "no");
     }
     if asks_ipv6 {
-        // Forwarding makes networkd take itself for a router, which ignores advertisements.
+        // With forwarding enabled, networkd acts as a router and would ignore router
+        // advertisements.
         line(&mut text, "IPv6AcceptRA", "yes");
     }
     for address in &interface.addresses {
         line(&mut text, "Address", address);
     }
     if interface.dhcp {
-        // What the config names replaces what DHCP offers, rather than standing beside it. The machine's name is the config's
-        // alone. Leases go by hardware address, since the machine's id may be new at every boot, or that of all boards of a kind;
-        // and they are kept over a reboot, for a node's address is known to others.
+        // DNS and NTP servers in the config replace those from DHCP, and the hostname always comes
+        // from the config. Leases are tied to the MAC address, because the machine ID may change at
+        // every boot or be the same on all boards of a model. Leases are not released at a reboot,
+        // because other machines depend on the node's address.
         let dns = yes_no(network.nameservers.is_empty());
         section(&mut text, "DHCPv4");
         line(&mut text, "ClientIdentifier", "mac");
         line(&mut text, "SendRelease", "no");
         if interface.mtu.is_none() {
-            // Overlays and clouds carry less than a card does.
+            // Use the MTU from DHCP, because overlay and cloud networks often have a smaller MTU
+            // than the NIC.
             line(&mut text, "UseMTU", "yes");
         }
         line(&mut text, "UseDNS", dns);

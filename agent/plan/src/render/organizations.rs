@@ -1,20 +1,23 @@
-//! Which group a Kubernetes client certificate names, by version.
+//! The group (certificate organization) of each Kubernetes client certificate, by Kubernetes
+//! version.
 //!
-//! Unlike the gates these changed in patch releases too: once a certificate of `system:masters`
-//! leaks nothing can take its rights back, so Kubernetes has been moving away from it.
+//! Unlike the version gates, these groups also changed in patch releases. Kubernetes has been
+//! moving away from `system:masters`, because the permissions of a leaked certificate in that group
+//! cannot be revoked.
 
 use machine_config::KubernetesVersion;
 
 const MASTERS: Option<&str> = Some("system:masters");
 const CLUSTER_ADMINS: Option<&str> = Some("kubeadm:cluster-admins");
 
-/// From which 1.minor.patch on, and the group. Sorted; the last row that is not newer holds.
+/// Rows of `(minor, patch, group)`, sorted by version. The last row that is not newer than the
+/// Kubernetes version applies.
 type Table = [(u16, u16, Option<&'static str>)];
 
-/// `admin.conf`.
+/// The group of the certificate in `admin.conf`.
 pub(super) const ADMIN: &Table = &[(0, 0, MASTERS), (29, 0, CLUSTER_ADMINS)];
-/// The API server as the kubelets' client. Without a group its rights come from a binding to its
-/// user name, which `cluster_objects` makes for every version.
+/// The group of the API server's client certificate for kubelets. Without a group, its permissions
+/// come from a binding to its user name, which `cluster_objects` creates for every version.
 pub(super) const KUBELET_CLIENT: &Table = &[
     (0, 0, MASTERS),
     (29, 0, CLUSTER_ADMINS),
@@ -26,16 +29,16 @@ pub(super) const KUBELET_CLIENT: &Table = &[
     (36, 0, CLUSTER_ADMINS),
     (36, 1, None),
 ];
-/// Clients of etcd, which looks at no group.
+/// The group of etcd client certificates. etcd itself ignores groups.
 pub(super) const ETCD_CLIENT: &Table = &[(0, 0, MASTERS), (29, 0, None)];
-/// `super-admin.conf`.
+/// The group of the certificate in `super-admin.conf`.
 pub(super) const SUPER_ADMIN: &Table = &[(0, 0, MASTERS)];
-/// The kubelet.
+/// The group of a kubelet's client certificate.
 pub(super) const NODES: &Table = &[(0, 0, Some("system:nodes"))];
-/// Everyone who is known by name alone.
+/// For clients that are identified by user name only and have no group.
 pub(super) const NOBODY: &Table = &[];
 
-/// The subject's O values.
+/// Returns the organization (O) values for a certificate's subject in this Kubernetes version.
 pub(super) fn of(table: &Table, version: KubernetesVersion) -> Vec<String> {
     let release = (version.minor(), version.patch());
     let row = table

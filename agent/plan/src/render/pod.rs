@@ -1,4 +1,4 @@
-//! The pod around a control-plane component, as kubeadm builds it.
+//! Builds the static pod manifest of a control plane component, in the same form as kubeadm.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use super::images::Program;
 use super::yaml::to_yaml;
 use crate::files::{Content, RenderedFile};
 
-/// The kubelet's static pods.
+/// The directory from which kubelet reads static pod manifests.
 pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// The name that probes give their port from 1.34.
+/// The name of the container port that probes refer to from Kubernetes 1.34.
 const PROBE_PORT: &str = "probe-port";
-/// The value of the class `system-node-critical`.
+/// The numeric value of the `system-node-critical` priority class.
 const SYSTEM_NODE_CRITICAL: u32 = 2_000_001_000;
 
-/// Host paths of a pod, one volume and one mount each, sorted by name as kubeadm does.
+/// The host paths of a pod. Each becomes one volume and one mount, sorted by name as in kubeadm.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Mounts(BTreeMap<String, HostVolume>);
 
 impl Mounts {
-    /// The same path inside and outside.
+    /// Mounts a host path at the same path inside the container.
     pub(super) fn add(
         &mut self,
         name: &str,
@@ -42,7 +42,7 @@ impl Mounts {
         });
     }
 
-    /// The user's volumes; one that has a default's name replaces it.
+    /// Adds the user's volumes. A volume replaces a default volume with the same name.
     pub(super) fn extend(&mut self, volumes: &[HostVolume]) {
         for volume in volumes {
             self.insert(volume.clone());
@@ -76,46 +76,45 @@ impl Mounts {
     }
 }
 
-/// Where a component answers to probes.
+/// The HTTP endpoints of a component's liveness, readiness and startup probes.
 #[derive(Debug, Clone)]
 pub(super) struct Probes {
-    /// An address, or nothing for the pod's own.
+    /// The address to probe, or `None` for the pod's IP.
     pub(super) host: Option<String>,
-    /// The port.
     pub(super) port: u16,
-    /// `HTTP` or `HTTPS`.
+    /// The probes' URL scheme: `HTTP` or `HTTPS`.
     pub(super) scheme: &'static str,
-    /// Path of the liveness probe.
+    /// The URL path of the liveness probe.
     pub(super) live: &'static str,
-    /// Path of the readiness probe, where there is one.
+    /// The URL path of the readiness probe, if there is one.
     pub(super) ready: Option<&'static str>,
-    /// Path of the startup probe.
+    /// The URL path of the startup probe.
     pub(super) startup: &'static str,
 }
 
-/// One control-plane component.
+/// The specification of one control plane component's static pod.
 #[derive(Debug, Clone)]
 pub(super) struct Component {
-    /// Name of pod, container and file.
+    /// The name of the pod, its container and its manifest file.
     pub(super) name: &'static str,
-    /// What runs.
+    /// The image and the binary that the container runs.
     pub(super) program: Program,
-    /// Its arguments.
+    /// The binary's command-line arguments.
     pub(super) args: Vec<String>,
-    /// Its host paths.
+    /// The host paths to mount into the container.
     pub(super) mounts: Mounts,
-    /// Its probes.
     pub(super) probes: Probes,
-    /// Its environment.
+    /// The container's environment variables.
     pub(super) environment: Vec<(&'static str, Secret)>,
-    /// Its resource requests.
+    /// The container's resource requests, as resource name and quantity.
     pub(super) requests: Vec<(&'static str, &'static str)>,
-    /// Annotations of the pod.
+    /// The pod's annotations.
     pub(super) annotations: Vec<(&'static str, String)>,
 }
 
 impl Component {
-    /// The manifest's file. Cluster and node make the pod this node's.
+    /// Renders the static pod manifest. The cluster ID and the hostname go into the pod's UID,
+    /// which makes it unique to this node.
     #[must_use]
     pub(super) fn file(mut self, config: &MachineConfig) -> RenderedFile {
         let owner = (config.cluster_id(), config.hostname().as_str());
@@ -159,7 +158,7 @@ impl Component {
 
     fn container(&self, config: &MachineConfig) -> Value {
         let mut command = vec![self.program.path.clone()];
-        // kubelet replaces `$(NAME)` in a pod's command, and takes `$$` for one.
+        // kubelet expands `$(NAME)` in a pod's command, so escape each `$` as `$$`.
         command.extend(self.args.iter().map(|arg| arg.replace('$', "$$")));
         let requests: Map<String, Value> = self
             .requests
@@ -193,8 +192,8 @@ impl Component {
 }
 
 impl Probes {
-    /// kubeadm's timings, also in how the startup probe's failures follow from the patience with a
-    /// control plane that comes up.
+    /// Returns the probes with kubeadm's timings. As in kubeadm, the startup probe's failure
+    /// threshold is derived from the control plane's start timeout.
     fn all(&self, named: bool, patience: Duration) -> Vec<(&'static str, Value)> {
         let mut probes = vec![("livenessProbe", self.probe(self.live, named, 10, 8, 10))];
         if let Some(ready) = self.ready {
@@ -232,14 +231,15 @@ impl Probes {
     }
 }
 
-/// An address a probe can dial: an unspecified bind address cannot be dialled, so the kubelet is
-/// left to take the pod's.
+/// Returns the host to probe for a bind address. Returns `None` for a wildcard address, which
+/// cannot be connected to, so that kubelet uses the pod's IP.
 #[must_use]
 pub(super) fn dialable(bind: &str) -> Option<String> {
     (!matches!(bind, "0.0.0.0" | "::")).then(|| bind.to_owned())
 }
 
-/// The same pod as another one, with a UID of this word too: a kubelet then starts it anew.
+/// Returns a copy of a static pod manifest whose UID also depends on `salt`, so that kubelet
+/// restarts the pod.
 #[must_use]
 pub fn anew(manifest: &RenderedFile, word: &str) -> RenderedFile {
     let uid = |line: &str| line.trim_start().starts_with("uid: ");
@@ -258,13 +258,13 @@ pub fn anew(manifest: &RenderedFile, word: &str) -> RenderedFile {
     }
 }
 
-/// The pod's UID: 32 hex digits, as the kubelet itself makes them, but from what is written here.
+/// Computes the pod's UID from its content, as 32 hex digits like the UIDs that kubelet generates.
 ///
-/// The kubelet's own UID is a hash over its Go structs, so an upgraded kubelet takes an unchanged
-/// file for a new pod and restarts the control plane. A UID that never changes is no cure: the
-/// kubelet then never refreshes the mirror pod, and from 1.31 does not even restart the container
-/// when only its arguments changed. So: the same content has the same UID for ever, and other
-/// content has another.
+/// kubelet's own UID is a hash of its Go structs, so an upgraded kubelet treats an unchanged
+/// manifest as a new pod and restarts the control plane. A constant UID does not work either:
+/// kubelet then never refreshes the mirror pod, and from 1.31 does not restart the container if
+/// only its arguments changed. Therefore the same content always gets the same UID, and different
+/// content gets a different UID.
 fn uid(pod: &Value, owner: (&str, &str), component: &str) -> String {
     let mut hash = Sha256::new();
     for part in [owner.0, owner.1, component, &to_yaml(pod)] {

@@ -1,4 +1,5 @@
-//! What a joining node finds before it is anyone: where the cluster is, and its token.
+//! The objects that a joining node needs before it has an identity: the `cluster-info` ConfigMap
+//! and the bootstrap token's Secret.
 
 use std::time::SystemTime;
 
@@ -10,7 +11,8 @@ use super::token::BootstrapToken;
 use super::{PUBLIC, config_map};
 use crate::render::to_yaml;
 
-/// The ConfigMap that anyone may read and the controller manager signs with each token.
+/// Returns the `cluster-info` ConfigMap, which anyone may read and which the controller manager
+/// signs with each bootstrap token.
 pub(super) fn cluster_info(config: &MachineConfig, secrets: &ClusterSecrets) -> Value {
     let authority = secrets.kubernetes_ca.as_ref();
     let authority = authority.map_or("", |ca| ca.certificate.as_str());
@@ -37,7 +39,8 @@ pub(super) fn cluster_info(config: &MachineConfig, secrets: &ClusterSecrets) -> 
     )
 }
 
-/// The Secret of the token that the cluster's documents hold.
+/// Returns the Secret for the bootstrap token in the cluster's secrets, or `None` if there is no
+/// token or no expiry time.
 pub(super) fn token(secrets: &ClusterSecrets, expires: Option<SystemTime>) -> Option<Value> {
     let token = secrets.bootstrap_token.clone()?;
     let token = BootstrapToken::new(token, Some(expires?), String::new(), &[], Vec::new());

@@ -1,4 +1,5 @@
-//! What kubeadm leaves in the cluster for nodes that join by it.
+//! The ConfigMaps that kubeadm stores in the cluster, which nodes need in order to join with
+//! `kubeadm join`.
 
 use machine_config::{Arg, Component, ComponentSource, HostVolume, MachineConfig};
 use serde_json::{Map, Value, json};
@@ -9,7 +10,8 @@ use crate::render::kubelet::cluster_configuration;
 use crate::render::static_pods::needs_dual_stack_gate;
 use crate::render::{ETCD_DATA, PKI, etcd_endpoints, gates, join, to_yaml};
 
-/// `kubeadm-config`, so that a stock `kubeadm join` knows the cluster.
+/// Returns the `kubeadm-config` ConfigMap and its RBAC objects, so that an unmodified `kubeadm
+/// join` can read the cluster's settings.
 pub(super) fn kubeadm(config: &MachineConfig) -> Vec<Value> {
     let text = to_yaml(&cluster_configuration_for_kubeadm(config));
     let mut objects = vec![config_map(
@@ -27,7 +29,7 @@ pub(super) fn kubeadm(config: &MachineConfig) -> Vec<Value> {
     objects
 }
 
-/// The kubelet's configuration for nodes that join by kubeadm.
+/// Returns the kubelet ConfigMap and its RBAC objects, for nodes that join with kubeadm.
 pub(super) fn kubelet(config: &MachineConfig) -> Vec<Value> {
     let version = *config.kubernetes_version();
     let suffix = if gates::KUBELET_CONFIG_MAP_BY_MINOR.holds(version) {
@@ -35,8 +37,8 @@ pub(super) fn kubelet(config: &MachineConfig) -> Vec<Value> {
     } else {
         String::new()
     };
-    // Without resolvConf, which is each machine's own: kubeadm puts it in where systemd-resolved
-    // runs, and a name that is not there would keep every pod from starting.
+    // `resolvConf` is omitted because it differs per machine. kubeadm adds it if systemd-resolved
+    // is running, and a path that does not exist would prevent every pod from starting.
     let configuration = cluster_configuration(config, version);
     let name = format!("kubelet-config{suffix}");
     let role = format!("kubeadm:kubelet-config{suffix}");
@@ -135,7 +137,7 @@ fn component(wish: &Component, as_list: bool) -> Value {
         component["extraArgs"] = if as_list {
             wish.extra_args.iter().map(argument).collect()
         } else {
-            // A map cannot repeat a name: the last one stands, as it would for most programs.
+            // A map cannot repeat a name, so the last value wins, as it would in most programs.
             let pairs = wish.extra_args.iter();
             let map: Map<String, Value> = pairs
                 .map(|arg| (arg.name.clone(), arg.value.as_str().into()))

@@ -1,4 +1,5 @@
-//! CoreDNS: on every node from the OS image, or kubeadm's Deployment where its image can be had.
+//! The CoreDNS objects: a DaemonSet that runs the binary from the OS image, or kubeadm's Deployment
+//! if images come from a registry.
 
 use machine_config::{ComponentSource, MachineConfig};
 use serde_json::{Value, json};
@@ -42,7 +43,8 @@ pub(super) fn coredns(config: &MachineConfig) -> Vec<Value> {
     ]
 }
 
-/// All that any config has of it.
+/// Returns every CoreDNS object that any config could create, including both the DaemonSet and the
+/// Deployment.
 pub(super) fn in_any_form(config: &MachineConfig) -> Vec<Value> {
     let mut objects = coredns(config);
     let other = match config.component_source() {
@@ -53,7 +55,8 @@ pub(super) fn in_any_form(config: &MachineConfig) -> Vec<Value> {
     objects
 }
 
-/// People add their own domains to it: what they changed stays.
+/// Returns the Corefile ConfigMap. Users add their own domains to it, so their changes are
+/// preserved.
 fn corefile(config: &MachineConfig) -> Value {
     let domain = config.dns_domain();
     let upstream = match config.component_source() {
@@ -95,24 +98,27 @@ fn corefile(config: &MachineConfig) -> Value {
     object
 }
 
-/// One on every node, control planes included, whatever taints it has: a pod's names are resolved where it runs, also
-/// while its node is cut off, and before the first workload is there.
+/// Returns a DaemonSet that runs CoreDNS on every node, including tainted nodes and control planes.
+/// Names are then resolved on the pod's own node, even while that node is cut off, and DNS is ready
+/// before the first workload.
 fn daemon_set(config: &MachineConfig) -> Value {
     let version = *config.kubernetes_version();
     let program = images::on_any_node(config, NAME, version);
     let mut container = container(program.image);
     container["command"] = json!([program.path]);
     container["imagePullPolicy"] = program.pull_policy.into();
-    // It grows with the cluster, and what ends it here ends DNS for a whole node.
+    // There is no memory limit: usage grows with the cluster, and an OOM kill would stop DNS for
+    // the whole node.
     container["resources"] = json!({ "requests": { "cpu": "100m", "memory": "70Mi" } });
     let mut pod = pod(container);
     pod["priorityClassName"] = "system-node-critical".into();
     pod["tolerations"] = json!([{ "operator": "Exists" }]);
-    // Its program, the authorities for DNS over TLS, and the machine's own DNS servers.
+    // Mount the CoreDNS binary, the CA certificates for DNS over TLS, and the machine's upstream
+    // DNS servers.
     for (name, path, kind) in [
         ("usr", "/usr", "Directory"),
         ("ca-certs", "/etc/ssl/certs", "Directory"),
-        // A worker may not know yet that there is DNS.
+        // The directory may be missing, because a worker's config may not enable DNS yet.
         ("forward", FORWARD_FOLDER, "DirectoryOrCreate"),
     ] {
         let source = json!({ "path": path, "type": kind });
@@ -239,7 +245,8 @@ fn service(config: &MachineConfig) -> Value {
                 "kubernetes.io/cluster-service": "true",
                 "kubernetes.io/name": "CoreDNS",
             },
-            // Whoever has brought one before keeps it: pods ask at its address.
+            // Keep a Service that someone else created earlier, because pods already use its
+            // address.
             "annotations": {
                 IF_CHANGED: KEEP,
                 "prometheus.io/port": "9153",
@@ -256,7 +263,7 @@ fn service(config: &MachineConfig) -> Value {
             "selector": { "k8s-app": "kube-dns" },
         },
     });
-    // A pod asks its own node's, and others only while that one is not ready.
+    // Pods use the CoreDNS on their own node, and other nodes only while that is not ready.
     if *config.component_source() == ComponentSource::Embedded
         && gates::PREFER_SAME_NODE.holds(*config.kubernetes_version())
     {

@@ -1,4 +1,5 @@
-//! What belongs to the cluster once it was applied: people delete and change it with kubectl, and a reboot takes nothing of that back.
+//! Tracks the objects that belong to the cluster after their first apply. Users may change or
+//! delete them with kubectl, and a reboot does not revert that.
 
 use std::collections::BTreeMap;
 
@@ -9,45 +10,48 @@ use super::{IF_CHANGED, KEEP, coredns, proxy};
 use crate::action::object_name;
 use crate::digest::digest;
 
-/// An object that comes anew only by another word of the config.
+/// Describes an object that users may change or delete once it has been applied. A deleted object
+/// is recreated only when its config changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
-    /// What of the config made it.
+    /// A short digest of the part of the config that produced the object.
     pub said: String,
-    /// For whom it is there, itself where for nobody else. Where that was deleted, this is not missed either.
+    /// The key of the workload that this object supports, or the object's own key. If that workload
+    /// was deleted, this object is not recreated either.
     pub serves: String,
 }
 
-/// What was applied, as the cluster remembers it.
+/// The digests that record how an object was last applied. They are stored in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// What of the config made it.
+    /// A short digest of the part of the config that produced the object.
     pub said: String,
-    /// The object as it was applied.
+    /// A short digest of the object as it was applied.
     pub object: String,
 }
 
-/// What to do with an object of the config's.
+/// Whether to apply an object from the config or to leave it alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It is the cluster's by now, there or not.
+    /// Do not apply the object. It now belongs to the cluster, whether it exists or not.
     Leave,
-    /// Server-side apply.
+    /// Apply the object with server-side apply.
     Apply {
-        /// Whether it is as we say whatever others have changed.
+        /// Whether to overwrite fields that others have changed.
         force: bool,
     },
 }
 
-/// By what an object is remembered: its group and version, kind, namespace and name.
+/// Returns the key that identifies an object in the stored records: its API version, kind,
+/// namespace and name.
 #[must_use]
 pub fn object_key(object: &Value) -> String {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     format!("{version} {}", object_name(object))
 }
 
-/// The add-ons, and what the user brought, by their keys. Not among them is what machines need to join and to be known: that is
-/// ensured at each boot.
+/// Returns the add-on objects and the user's objects, by key. The objects that machines need to
+/// join and authenticate are not included, because they are reapplied at every boot.
 pub fn kept(config: &MachineConfig, users: &[Value]) -> BTreeMap<String, Kept> {
     let mut all = BTreeMap::new();
     if config.proxy().enabled {
@@ -65,7 +69,8 @@ pub fn kept(config: &MachineConfig, users: &[Value]) -> BTreeMap<String, Kept> {
     all
 }
 
-/// Its workload is what people delete, and what the others are for.
+/// Returns the entries for an add-on's objects. All of them refer to the add-on's workload, which
+/// is the object that users delete.
 fn addon(objects: &[Value], said: &Value) -> BTreeMap<String, Kept> {
     let workload = objects.iter().find(|one| one["apiVersion"] == "apps/v1");
     let serves = workload.map(object_key).unwrap_or_default();
@@ -82,7 +87,7 @@ fn short(value: &Value) -> String {
 }
 
 impl Kept {
-    /// What to remember of an object that is applied now.
+    /// Returns the digests to store for an object that is being applied.
     #[must_use]
     pub fn applied(&self, object: &Value) -> Applied {
         Applied {
@@ -92,7 +97,9 @@ impl Kept {
     }
 }
 
-/// `there`: whether the object is, and whether what it serves is or never was.
+/// Decides whether to apply an object, given its `current` record and the record of its `previous`
+/// apply. `exists` holds two flags: whether the object exists, and whether its workload exists or
+/// was never applied.
 #[must_use]
 pub fn fate(
     object: &Value,
@@ -108,7 +115,8 @@ pub fn fate(
         _ if now.said != before.said => Fate::Apply { force },
         (_, false) => Fate::Leave,
         (true, _) if now.object == before.object => Fate::Leave,
-        // A program comes as its version has it. Its configuration is people's where they have changed it.
+        // A new release updates the workload, but a ConfigMap keeps the changes that users made to
+        // it.
         _ => Fate::Apply {
             force: force && object["kind"] != "ConfigMap",
         },

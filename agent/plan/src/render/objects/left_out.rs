@@ -1,4 +1,5 @@
-//! Objects that an earlier config of this machine brought, and the one in force does not: they go from the cluster.
+//! Finds the objects that an earlier config of this machine contained and the active config does
+//! not, so that they can be deleted from the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,8 @@ use serde_json::Value;
 use super::{identity, user_objects};
 use crate::action::object_name;
 
-/// Whose removal takes away what others have made, or data: people decide on that.
+/// The kinds that are never deleted automatically, because that would also delete other objects or
+/// data.
 const HOLDS_OTHERS: [&str; 4] = [
     "Namespace",
     "CustomResourceDefinition",
@@ -16,33 +18,35 @@ const HOLDS_OTHERS: [&str; 4] = [
     "PersistentVolumeClaim",
 ];
 
-/// A config that was in force here before.
+/// A config that was previously active on this machine.
 #[derive(Debug, Clone, Copy)]
 pub struct Earlier<'a> {
-    /// What it said.
     pub config: &'a MachineConfig,
-    /// When the next one took its place, in milliseconds since the epoch.
+    /// When the next config replaced this config, in Unix milliseconds.
     pub until_ms: i64,
 }
 
-/// One of them.
+/// An object that an earlier config contained and the active config does not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeftOut {
-    /// By kind and name.
+    /// The object's identity: its kind and name, without its content.
     pub object: Value,
-    /// Since when no config here wants it. What was applied later is another machine's wish.
+    /// When this machine's config dropped the object, in Unix milliseconds. If the object was
+    /// applied after that, another machine's config still wants it.
     pub since_ms: i64,
 }
 
 impl LeftOut {
-    /// Whether it is for people to delete.
+    /// Whether the object must be deleted manually, because deleting it would also delete other
+    /// objects or data.
     #[must_use]
     pub fn holds_others(&self) -> bool {
         HOLDS_OTHERS.iter().any(|kind| self.object["kind"] == *kind)
     }
 }
 
-/// In the order in which to take them away. `wanted`: all objects of the config in force.
+/// Returns the objects that only `earlier` configs contained, in deletion order. `wanted` holds all
+/// objects of the active config.
 #[must_use]
 pub fn left_out(earlier: &[Earlier<'_>], wanted: &[Value]) -> Vec<LeftOut> {
     let wanted: BTreeSet<String> = wanted.iter().map(object_name).collect();

@@ -1,4 +1,4 @@
-//! Objects in the cluster, in the order in which to apply them.
+//! Renders the Kubernetes objects that the cluster needs, in the order in which they are applied.
 
 mod bootstrap;
 mod config_maps;
@@ -27,29 +27,31 @@ pub use token::{
     BootstrapToken, TOKEN_TYPE, TOKEN_USAGES, TokenFault, is_token_id, join_command, token_object,
 };
 
-/// How long kubeadm lets a bootstrap token live, and what callers should add to now.
+/// kubeadm's default lifetime of a bootstrap token. Callers add it to the current time to get the
+/// expiry time.
 pub const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The group that bootstrap tokens put a joining node in.
+/// The group that a bootstrap token gives to a joining node.
 const JOINING_NODES: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// The group of nodes that have joined.
 const NODES: &str = "system:nodes";
 const SYSTEM: &str = "kube-system";
 const PUBLIC: &str = "kube-public";
 
-/// The annotation that says what becomes of an object that somebody else has changed. Without it what we apply is
-/// as we say again.
+/// The annotation that controls what happens to an object that someone else has changed. Without
+/// it, an apply overwrites their changes.
 pub const IF_CHANGED: &str = "machined/if-changed";
-/// It stays as they have it, whatever we would apply, and nobody here takes it away.
+/// The value of [`IF_CHANGED_ANNOTATION`] that preserves other people's changes: the agent neither
+/// overwrites nor deletes a changed object.
 pub const KEEP: &str = "keep";
 
-/// Everything kubeadm makes in a cluster of this version: access first, so that nothing is ever
-/// used before it is allowed, then configuration, then add-ons.
+/// Returns every object that kubeadm creates for this Kubernetes version. RBAC comes first, so that
+/// permissions exist before they are needed, followed by configuration and add-ons.
 ///
-/// The bootstrap token's Secret is among them only if `token_expires` says until when: a token
-/// that never expires is a standing invitation, and applying one with a new time at every look
-/// would make it that. Decide the time once, for example [`TOKEN_LIFETIME`] after the order to
-/// bootstrap.
+/// The bootstrap token's Secret is included only if `token_expires` is set. A token that never
+/// expires is a security risk, and applying a new expiry time in every reconcile pass would have
+/// the same effect. Choose the time once, for example [`TOKEN_LIFETIME`] after the bootstrap
+/// request.
 #[must_use]
 pub fn cluster_objects(
     config: &MachineConfig,
@@ -70,8 +72,9 @@ pub fn cluster_objects(
     objects
 }
 
-/// What this config does not want of what another one may have had applied, by kind and name, in the order in which
-/// to take it away. `wanted`: all objects of this one, the user's among them.
+/// Returns the add-on objects that another config may have applied but this config does not want,
+/// identified by kind and name, in deletion order. `wanted` holds all objects of this config,
+/// including the user's.
 #[must_use]
 pub fn unwanted_objects(config: &MachineConfig, wanted: &[Value]) -> Vec<Value> {
     let wanted: BTreeSet<String> = wanted.iter().map(object_name).collect();
@@ -91,12 +94,12 @@ fn identity(object: &Value) -> Value {
     })
 }
 
-/// A manifest of the user's that is no Kubernetes object.
+/// The error for a user-supplied manifest that is not a valid Kubernetes object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestError {
-    /// Which list it stands in, and its place there from 0.
+    /// The manifest's location in the config, such as `cluster.extraManifests[2]`.
     pub place: String,
-    /// What is wrong with it.
+    /// The problem with the manifest.
     pub cause: String,
 }
 
@@ -108,11 +111,11 @@ impl std::fmt::Display for ManifestError {
 
 impl std::error::Error for ManifestError {}
 
-/// The network add-on's manifests and the user's extra ones, in the order written.
+/// Parses the network add-on's manifests and the user's extra manifests, in config order.
 ///
 /// # Errors
 ///
-/// When a manifest is not YAML, or not an object with `apiVersion`, `kind` and a name.
+/// Fails if a manifest is not valid YAML, or is not an object with `apiVersion`, `kind` and a name.
 pub fn user_objects(config: &MachineConfig) -> Result<Vec<Value>, ManifestError> {
     let mut objects = Vec::new();
     let addon = config.network_addon().manifests();
@@ -125,7 +128,8 @@ pub fn user_objects(config: &MachineConfig) -> Result<Vec<Value>, ManifestError>
     Ok(objects)
 }
 
-/// Where a config has an object of the user's, by its kind and name: `cluster.extraManifests[2]`.
+/// Returns the config location, such as `cluster.extraManifests[2]`, of the user's manifest that
+/// defines the object with this kind and name.
 #[must_use]
 pub fn place_of(config: &MachineConfig, name: &str) -> Option<String> {
     let addon = config.network_addon().manifests();
@@ -157,7 +161,7 @@ fn read_all(
         for document in documents.into_iter().filter(|document| !document.is_null()) {
             if Identity::deserialize(&document).is_err() {
                 return Err(fault(
-                    "is no object with apiVersion, kind and metadata.name",
+                    "is not a Kubernetes object with apiVersion, kind and metadata.name",
                 ));
             }
             objects.push(document);
@@ -190,7 +194,8 @@ fn config_map(namespace: &str, name: &str, data: Value) -> Value {
     })
 }
 
-/// With a label: who applies no field of an object does not own it, and would not take it away.
+/// Returns a ServiceAccount in `kube-system`. It has a label because server-side apply records an
+/// owner only for applied fields, and the agent deletes only objects that it owns.
 fn service_account(name: &str) -> Value {
     json!({
         "apiVersion": "v1",

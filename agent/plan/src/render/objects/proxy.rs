@@ -1,4 +1,4 @@
-//! kube-proxy.
+//! The kube-proxy objects: its DaemonSet, ConfigMap and RBAC rules.
 
 use machine_config::{ComponentSource, MachineConfig};
 use serde_json::{Value, json};
@@ -32,7 +32,8 @@ pub(super) fn proxy(config: &MachineConfig) -> Vec<Value> {
     ));
     let configuration = configuration(config);
     let mut pods = daemon_set(config);
-    // kube-proxy reads its files when it starts, and never again: with others there are other pods.
+    // kube-proxy reads its config only at startup, so this digest replaces the pods when the config
+    // changes.
     let data = configuration["data"].to_string();
     pods["spec"]["template"]["metadata"]["annotations"] =
         json!({ "machined/configuration": &digest(data.as_bytes())[..16] });
@@ -52,7 +53,7 @@ fn configuration(config: &MachineConfig) -> Value {
         "bindAddress": if is_v4 { "0.0.0.0" } else { "::" },
         "clientConnection": { "kubeconfig": format!("{DIRECTORY}/kubeconfig.conf") },
         "clusterCIDR": join(config.pod_subnets()),
-        // kubeadm leaves it out until 1.37, which means iptables.
+        // kubeadm omits the mode until 1.37, which selects iptables.
         "mode": config.proxy().mode.as_str(),
     });
     if needs_dual_stack_gate(config) {
@@ -60,8 +61,8 @@ fn configuration(config: &MachineConfig) -> Value {
     }
     merge(&mut proxy, &config.proxy().extra_config.clone().into());
     let account = "/var/run/secrets/kubernetes.io/serviceaccount";
-    // Only nodes of ours can run the image's own program, and each may have a load balancer; kubeadm's
-    // run what a registry has.
+    // Only machined nodes can run the bundled kube-proxy, and they may have a node-local load
+    // balancer. The registry image may also run on kubeadm nodes, so it uses the cluster endpoint.
     let server = match config.component_source() {
         ComponentSource::Embedded => api_url(config),
         ComponentSource::Registry(_) => config.control_plane_endpoint().url(),
@@ -147,7 +148,8 @@ fn daemon_set(config: &MachineConfig) -> Value {
     })
 }
 
-/// The host's `/usr` has the modules as well.
+/// Returns the name, path and type of the host directory that kube-proxy mounts for kernel modules.
+/// The host's `/usr` contains both the bundled binary and the modules.
 fn host_directory(program: &Program) -> (&'static str, &'static str, Option<&'static str>) {
     if program.from_host {
         ("usr", "/usr", Some("Directory"))

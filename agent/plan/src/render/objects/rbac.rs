@@ -1,4 +1,4 @@
-//! Who may do what.
+//! The RBAC roles and bindings that the cluster needs.
 
 use machine_config::MachineConfig;
 use serde_json::{Value, json};
@@ -9,7 +9,8 @@ use crate::render::gates;
 const RBAC: &str = "rbac.authorization.k8s.io";
 const RBAC_V1: &str = "rbac.authorization.k8s.io/v1";
 
-/// The roles and bindings that stand apart from what they give access to.
+/// Returns the roles and bindings that are not rendered together with a specific ConfigMap or
+/// add-on.
 pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
     let version = *config.kubernetes_version();
     let mut objects = Vec::new();
@@ -17,8 +18,9 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
         let name = "kubeadm:cluster-admins";
         objects.push(cluster_binding(name, "cluster-admin", &[group(name)]));
     }
-    // kubeadm has it from 1.37 (and late patches before). Without it an API server whose client
-    // certificate has no group gets 403 from every kubelet; it does no harm to older ones.
+    // kubeadm creates this binding from 1.37, and in late patches of earlier versions. Without it,
+    // every kubelet returns 403 to an API server whose client certificate has no group. It is
+    // harmless on older versions.
     objects.push(cluster_binding(
         "kubeadm:apiserver-kubelet-client",
         "system:kubelet-api-admin",
@@ -52,8 +54,8 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
         &joining,
     ));
     if gates::NODES_SEE_THEMSELVES_ONLY.holds(version) {
-        // A worker's agent looks for a node that takes its pods before it goes down, for control planes, and with the
-        // built-in network for the ways to all nodes' pods.
+        // A worker's agent reads the other nodes to check that one can take its pods before it goes
+        // down, to discover control planes, and to set the routes of the built-in network.
         let name = "machined:read-nodes";
         objects.push(json!({
             "apiVersion": RBAC_V1,
@@ -84,7 +86,7 @@ pub(super) fn access(config: &MachineConfig) -> Vec<Value> {
     objects
 }
 
-/// A role to get one object, and its binding.
+/// Returns a Role that allows `get` on one object, and a RoleBinding for `subjects`.
 pub(super) fn reader(
     namespace: &str,
     name: &str,
@@ -142,7 +144,7 @@ fn user(name: &str) -> Value {
     json!({ "apiGroup": RBAC, "kind": "User", "name": name })
 }
 
-/// A service account of kube-system.
+/// Returns an RBAC subject for a ServiceAccount in `kube-system`.
 pub(super) fn account(name: &str) -> Value {
     json!({ "kind": "ServiceAccount", "name": name, "namespace": SYSTEM })
 }

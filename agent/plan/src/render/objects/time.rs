@@ -1,8 +1,9 @@
-//! A moment as Kubernetes writes it.
+//! Formats timestamps as Kubernetes does.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// RFC 3339 in UTC, whole seconds. A moment before 1970 is written as 1970: it has expired.
+/// Formats a time as RFC 3339 in UTC, with whole seconds. A time before 1970 is written as 1970,
+/// which is equally expired.
 pub(crate) fn rfc3339(moment: SystemTime) -> String {
     let seconds = moment
         .duration_since(UNIX_EPOCH)
@@ -12,10 +13,10 @@ pub(crate) fn rfc3339(moment: SystemTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
 
-/// The date of a day counted from 1970-01-01.
+/// Converts a number of days since 1970-01-01 to a year, month and day.
 ///
-/// Years are taken to start in March, so that the leap day is a year's last, and counted in eras
-/// of 400 years, which all have the same number of days.
+/// The algorithm starts each year in March, so that the leap day comes last, and counts in 400-year
+/// eras, which all have the same number of days.
 fn civil(days: u64) -> (u64, u64, u64) {
     const ERA: u64 = 146_097;
     let from_march_0000 = days + 719_468;

@@ -1,5 +1,5 @@
-//! Bootstrap tokens: what a node proves itself by before it has a certificate, and what the
-//! cluster proves itself to it by.
+//! Bootstrap tokens, with which a joining node and the cluster authenticate each other before the
+//! node has a certificate.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -11,21 +11,21 @@ use serde_json::{Map, Value, json};
 use super::time::rfc3339;
 use super::{JOINING_NODES, SYSTEM};
 
-/// What a token may be good for: `authentication` lets a joining node ask for its certificate,
-/// `signing` shows it that the cluster is the right one.
+/// The valid usages of a bootstrap token. `authentication` lets a joining node request its
+/// certificate, and `signing` lets the node verify the cluster's identity.
 pub const TOKEN_USAGES: [&str; 2] = ["authentication", "signing"];
 
-/// The type of their Secrets.
+/// The Secret type of bootstrap tokens.
 pub const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 
-/// How every group that a token may put its bearer in begins.
+/// The required prefix of every group that a bootstrap token grants.
 const GROUPS: &str = "system:bootstrappers:";
-/// The longest rest of such a group's name that the API server takes.
+/// The maximum length of a group name after the prefix that the API server accepts.
 const GROUP_REST: usize = 256;
-/// A description is a line for people.
+/// The maximum length of a token's one-line description, in characters.
 const DESCRIPTION: usize = 256;
 
-/// A token that the API server will take.
+/// A validated bootstrap token that the API server will accept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootstrapToken {
     token: Secret,
@@ -35,18 +35,19 @@ pub struct BootstrapToken {
     groups: Vec<String>,
 }
 
-/// Why a token is none. Nothing of what was given is repeated: it may be a secret in the wrong place.
+/// The reason why a bootstrap token is invalid. Messages never repeat the input, because it may be
+/// a secret in the wrong field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenFault {
-    /// Not the shape of a token.
+    /// The token does not have the format `[a-z0-9]{6}.[a-z0-9]{16}`.
     Shape,
-    /// A usage that there is not.
+    /// A usage is not one of [`TOKEN_USAGES`].
     Usage,
-    /// The group at this place, from 0, is none that a token may give.
+    /// The group at this zero-based index is not valid for a bootstrap token.
     Group(usize),
-    /// Groups of a token that nobody can show.
+    /// The token has groups but lacks the `authentication` usage.
     IdleGroups,
-    /// Too long, or more than a line.
+    /// The description is too long or has more than one line.
     Description,
 }
 
@@ -54,24 +55,21 @@ impl fmt::Display for TokenFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Shape => f.write_str(
-                "this is not a bootstrap token: it is 6 and 16 of a-z and 0-9 with a dot between; \
-                 leave it out and one is made",
+                "invalid bootstrap token: expected 6 and 16 characters of a-z and 0-9, separated by a dot; omit the token to generate one",
             ),
-            Self::Usage => write!(f, "usages are {}", TOKEN_USAGES.join(" and ")),
+            Self::Usage => write!(f, "the valid token usages are {}", TOKEN_USAGES.join(" and ")),
             Self::Group(place) => write!(
                 f,
-                "group {} of a token must be {GROUPS} and at most {GROUP_REST} of a-z, 0-9, : and -, \
-                 not ending in : or -",
+                "token group {} must be {GROUPS} followed by at most {GROUP_REST} characters of a-z, 0-9, : and -, not ending in : or -",
                 place + 1
             ),
             Self::IdleGroups => f.write_str(
-                "groups are for a token that may be shown: leave them out, or add the usage \
-                 authentication",
+                "token groups require the authentication usage: add that usage, or omit the groups",
             ),
             Self::Description => {
                 write!(
                     f,
-                    "the description must be one line of at most {DESCRIPTION} characters"
+                    "the token description must be one line of at most {DESCRIPTION} characters"
                 )
             }
         }
@@ -81,11 +79,12 @@ impl fmt::Display for TokenFault {
 impl std::error::Error for TokenFault {}
 
 impl BootstrapToken {
-    /// No usages are both, no groups that of nodes which join by kubeadm.
+    /// Validates a bootstrap token. Empty `usages` select both usages, and empty `groups` select
+    /// kubeadm's default group for joining nodes.
     ///
     /// # Errors
     ///
-    /// When the API server, or whoever acts on its objects, would not take it.
+    /// Fails if the API server or the controllers that use the token's Secret would reject it.
     pub fn new(
         token: Secret,
         expires: Option<SystemTime>,
@@ -125,37 +124,37 @@ impl BootstrapToken {
         })
     }
 
-    /// The part that is no secret.
+    /// Returns the token ID, which is the public part before the dot.
     #[must_use]
     pub fn id(&self) -> &str {
         self.parts().0
     }
 
-    /// All of it.
+    /// Returns the complete token, including its secret part.
     #[must_use]
     pub fn token(&self) -> &Secret {
         &self.token
     }
 
-    /// When it ends; `None`: never.
+    /// Returns when the token expires, or `None` if it never does.
     #[must_use]
     pub fn expires(&self) -> Option<SystemTime> {
         self.expires
     }
 
-    /// What it is good for.
+    /// Returns the token's usages, a subset of [`TOKEN_USAGES`].
     #[must_use]
     pub fn usages(&self) -> &[&'static str] {
         &self.usages
     }
 
-    /// The groups that its bearer is in.
+    /// Returns the groups that a client with this token belongs to.
     #[must_use]
     pub fn groups(&self) -> &[String] {
         &self.groups
     }
 
-    /// Its Secret, as kubeadm writes it.
+    /// Returns the token's Kubernetes Secret, in the form that kubeadm writes.
     #[must_use]
     pub fn object(&self) -> Value {
         let (id, secret) = self.parts();
@@ -188,8 +187,8 @@ impl BootstrapToken {
     }
 }
 
-/// The command that a machine with kubeadm joins by, as kubeadm itself prints it. It is as secret
-/// as the token in it.
+/// Returns the `kubeadm join` command for this token, as kubeadm prints it. The command contains
+/// the token and is therefore secret.
 #[must_use]
 pub fn join_command(endpoint: &str, token: &Secret, ca_hashes: &[String]) -> Secret {
     let hashes = ca_hashes.iter();
@@ -200,13 +199,13 @@ pub fn join_command(endpoint: &str, token: &Secret, ca_hashes: &[String]) -> Sec
     Secret::new(format!("kubeadm join {endpoint} --token {token}{hashes}"))
 }
 
-/// The name of the Secret of the token with this id.
+/// Returns the name of the Secret that stores the token with this ID.
 #[must_use]
 pub fn token_object(id: &str) -> String {
     format!("bootstrap-token-{id}")
 }
 
-/// Whether this could be a token's id.
+/// Whether `text` has the format of a bootstrap token ID.
 #[must_use]
 pub fn is_token_id(text: &str) -> bool {
     is_word(text, 6)
