@@ -1,4 +1,10 @@
-//! `machined`: makes this machine what its document says, and keeps it so.
+//! `machined`, the node agent: reconciles this machine with its config and serves the machine API.
+//!
+//! `command` parses the command line, and runs either a helper command or the daemon. `daemon`
+//! starts the reconciler (`reconcile`), the machine API (`api`) and the rollout task (`rollout`).
+//!
+//! The agent keeps no state in memory that it cannot rebuild, so it recovers from a crash by
+//! starting the next reconcile pass.
 
 mod api;
 mod clock;
@@ -48,7 +54,7 @@ fn main() -> ExitCode {
         .install_default()
         .is_err()
     {
-        tracing::error!("another TLS provider is installed");
+        tracing::error!("cannot install the TLS crypto provider: another provider is already installed");
         return ExitCode::FAILURE;
     }
     match command.run() {

@@ -1,4 +1,5 @@
-//! A machine without a config: it waits for one, and says on its console how to bring it.
+//! Maintenance mode: a machine without a config waits for one, and prints instructions for sending
+//! it on the console.
 
 mod unattended;
 
@@ -23,10 +24,10 @@ use crate::api::{self, Anchor, Audit, Ended};
 use crate::clock;
 use crate::status::Board;
 
-/// Between two looks for a source: a drive may show late, or be plugged in.
+/// How often the config sources are checked. A drive may appear late or be plugged in.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Runs until there is a config, or `stop`.
+/// Runs maintenance mode until the machine has a config or `stop` is canceled.
 pub async fn run(
     socket: Arc<TcpListener>,
     ledger: Arc<Ledger>,
@@ -79,7 +80,8 @@ async fn wait(
     tokio::select! {
         ended = &mut enrolled => Ok(ended?),
         generation = &mut given => {
-            // Whoever is enrolling it now is told that it has a config.
+            // A client that is enrolling the machine right now is told that it already has a
+            // config.
             done.cancel();
             enrolled.await?;
             Ok(Ended::Enrolled { generation })
@@ -87,20 +89,21 @@ async fn wait(
     }
 }
 
-/// Takes the config that a source has, as soon as one has it.
+/// Polls the config sources, stores the first config that appears, and returns its generation.
 async fn given(ledger: Arc<Ledger>, anchored: bool, board: Arc<Board>) -> u64 {
-    // Its configs cannot be read, and what a source has may be older.
+    // The ledger has configs that cannot be read, and a source's config may be older than those.
     if ledger.newest() > 0 {
         return std::future::pending().await;
     }
     let tell = |why: &str| {
-        boot::console(&format!("machined: config: {why}"));
+        boot::console(&format!("machined: cannot load the initial config: {why}"));
         board.emit("config", "source", why);
     };
     asked(async || take(&ledger, anchored).await, tell).await
 }
 
-/// Asks until there is one. What is wrong is told once, or the code would be gone from the screen.
+/// Calls `take` until it returns a generation. A repeated error is reported only once, so that the
+/// enrolment code stays on the screen.
 async fn asked(
     mut take: impl AsyncFnMut() -> anyhow::Result<Option<u64>>,
     tell: impl Fn(&str),
@@ -112,7 +115,7 @@ async fn asked(
             Ok(None) => LOOK,
             Err(error) => {
                 let seconds = sources::RETRY.as_secs();
-                let why = format!("{error:#}; tried again every {seconds} s");
+                let why = format!("{error:#}; retrying every {seconds} s");
                 if why != told {
                     tell(&why);
                     told = why;
@@ -134,10 +137,11 @@ async fn take(ledger: &Arc<Ledger>, anchored: bool) -> anyhow::Result<Option<u64
     Ok(Some(kept?))
 }
 
-/// By what this machine is known: a bundle that the medium has, or one that was given to it as a credential; else a code.
+/// Chooses how the first client is authenticated: with an enrolment bundle from the installer image
+/// or a systemd credential, or else with a code on the console.
 fn anchor(of_medium: Option<&Secret>, shown: &Shown) -> anyhow::Result<Anchor> {
     let given = match of_medium {
-        Some(bundle) => Some((bundle.clone(), "the medium's enrolment bundle".to_owned())),
+        Some(bundle) => Some((bundle.clone(), "the installer image's enrolment bundle".to_owned())),
         None => sources::credential("machined.enrolment")?,
     };
     let Some((bundle, whose)) = given else {
@@ -152,11 +156,11 @@ fn anchor(of_medium: Option<&Secret>, shown: &Shown) -> anyhow::Result<Anchor> {
         match clock::raise_for(certificates.map(String::as_str)) {
             Ok(None) => {}
             Ok(Some(raised)) => tracing::warn!(
-                "the clock said {} and was set to {}, when {whose} was made",
+                "advanced the clock from {} to {}, the creation time of {whose}",
                 clock::day(raised.from_ms),
                 clock::day(raised.to_ms)
             ),
-            // It is found to be wrong by who connects.
+            // A client that connects will detect that the clock is wrong.
             Err(why) => tracing::warn!("{why}"),
         }
     }
@@ -182,13 +186,15 @@ fn by_code(shown: &Shown) -> Anchor {
     }
 }
 
-/// The code on the console, if there is one.
+/// The enrolment code that is shown on the console, if any.
 type Shown = Arc<Mutex<Option<Secret>>>;
 
-/// Between two looks for addresses: who stands at the console waits for one.
+/// How often the machine's addresses are checked. It is short because someone at the console may be
+/// waiting for an address.
 const ADDRESSES: Duration = Duration::from_secs(2);
 
-/// Says on the console where the machine is whenever that changes: the network is often later than the agent.
+/// Prints the banner again whenever the machine's addresses change. The network often comes up
+/// after the agent.
 async fn announce(shown: Shown) -> Infallible {
     let mut told = interfaces::addresses();
     loop {
@@ -206,7 +212,7 @@ async fn announce(shown: Shown) -> Infallible {
     }
 }
 
-/// What brings a config here.
+/// Returns the `machinectl` subcommand that sends this machine its first config.
 fn command() -> &'static str {
     if Path::new(medium::FOLDER).is_dir() {
         "install"

@@ -1,4 +1,4 @@
-//! How long one question of a look may take.
+//! Timeouts for the probes that observe the machine during a reconcile pass.
 
 use std::time::Duration;
 
@@ -7,23 +7,24 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// A probe that takes longer is a result of its own. TCG guests need seconds
-/// for a TLS handshake while the API server starts.
+/// The timeout of one probe; a slower probe is reported as unreadable. Emulated (TCG) guests need
+/// seconds for a TLS handshake while the API server starts.
 pub const PROBE: Duration = Duration::from_secs(10);
 
-/// A probe with its deadline.
+/// Runs a probe, and returns `Probe::Unreadable` if it exceeds `PROBE_TIMEOUT`.
 pub async fn limited<T>(probe: impl Future<Output = Probe<T>>) -> Probe<T> {
     tokio::time::timeout(PROBE, probe)
         .await
         .unwrap_or_else(|_| Probe::Unreadable(silent()))
 }
 
-/// How long a look waits for a question that outlives it.
+/// How long a reconcile pass waits for a background probe before it continues without the result.
 const STANDING: Duration = Duration::from_millis(250);
 
-/// A question that outlives the look that asked it: an API server that only starts takes connections
-/// seconds before it answers, and what else is to be done does not wait for that. No answer is older than
-/// a look would have waited for it.
+/// A probe that keeps running in the background across reconcile passes.
+///
+/// A starting API server accepts connections seconds before it responds, and other work must not
+/// wait for it. Results older than `PROBE_TIMEOUT` are discarded.
 pub struct PendingProbe<T>(Mutex<Question<T>>);
 
 type TimedAnswer<T> = (Instant, Probe<T>);
@@ -41,8 +42,9 @@ impl<T> Default for PendingProbe<T> {
 }
 
 impl<T: Clone + Send + 'static> PendingProbe<T> {
-    /// The answer to this, or to what was asked before and was not answered then. Until there is one, what was
-    /// answered last, if this may stand; none where nothing does.
+    /// Starts the probe unless an earlier run is still pending, and waits briefly for the result.
+    /// If the result is not ready, returns the previous result if it is fresh and `is_reusable`
+    /// accepts it, and otherwise `None`.
     pub async fn ask(
         &self,
         question: impl Future<Output = Probe<T>> + Send + 'static,
@@ -51,7 +53,7 @@ impl<T: Clone + Send + 'static> PendingProbe<T> {
         let mut asked = self.0.lock().await;
         if let Some(pending) = asked.pending.take_if(|pending| pending.is_finished()) {
             let answer = pending.await.ok();
-            // Nobody came for it in time: it is asked anew.
+            // A result that was collected too late is stale, and the probe runs again.
             if let Some((_, answer)) = keep(&mut asked.last, answer) {
                 return Some(answer);
             }
@@ -88,7 +90,7 @@ fn keep<T: Clone>(
     last.clone()
 }
 
-/// Nothing is there where it is not asked for.
+/// Runs a probe with the timeout if `enabled` is true. Otherwise returns `Probe::Absent`.
 pub async fn if_so<T>(so: bool, probe: impl Future<Output = Probe<T>>) -> Probe<T> {
     if so {
         limited(probe).await
@@ -97,9 +99,9 @@ pub async fn if_so<T>(so: bool, probe: impl Future<Output = Probe<T>>) -> Probe<
     }
 }
 
-/// What is said of one that took longer.
+/// Returns the error message for a probe that timed out.
 pub fn silent() -> String {
-    format!("no answer within {} s", PROBE.as_secs())
+    format!("no response within {} s", PROBE.as_secs())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The start and the end of a machine's life: its first config, the install and the reset.
+//! Provisions and deprovisions a machine: finds its first config, installs it to disk, and resets
+//! it.
 
 pub mod install;
 pub mod reset;

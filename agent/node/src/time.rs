@@ -1,8 +1,8 @@
-//! The wall clock.
+//! Reads the wall clock.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The wall clock, milliseconds since the epoch.
+/// Returns the current time in milliseconds since the Unix epoch.
 pub fn now_ms() -> i64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -1,5 +1,5 @@
-//! Who changed what: one line of JSON for every mutating call, durable before the caller hears of
-//! success.
+//! The audit log: one line of JSON for every mutating API call. The line is on disk before the
+//! caller receives a success response.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -17,23 +17,24 @@ use super::budget::{Budget, Rate};
 use super::peer::Peer;
 use crate::status::Board;
 
-/// A file larger than this is put aside before the next line.
+/// The file size, in bytes, at which the log is rotated before the next write.
 const ROTATE_AT: u64 = 1 << 20;
 
-/// Files put aside and kept: `audit.log.1` is the youngest.
+/// The number of rotated files to keep. `audit.log.1` is the newest.
 const KEPT: u32 = 4;
 
-/// The longest result text; a document's many problems do not belong here.
+/// The maximum length of a logged error message, in characters. It keeps long lists of config
+/// problems out of the log.
 const RESULT_LIMIT: usize = 300;
 
-/// Refusals that are written: whoever is allowed nothing must not push out what the others did. At most some 400 kB a day, of the
-/// five files' five megabytes.
+/// The rate limit for logging denied calls, so that an unauthorized client cannot push other
+/// entries out of the log. It allows about 400 kB a day, of the 5 MB in all five files.
 const REFUSALS: Rate = Rate {
     burst: 60.0,
     pause: Duration::from_secs(60),
 };
 
-/// One line. It has no field that could hold a document or a secret.
+/// One audit log entry. It has no field that could hold a config or a secret.
 #[derive(Debug, Clone, Serialize)]
 pub struct Record {
     time_ms: i64,
@@ -49,7 +50,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// A call that went well, unless told otherwise.
+    /// Creates the entry for a successful call of `method` by `peer`.
     pub fn new(peer: &Peer, method: &str) -> Self {
         Self {
             time_ms: now_ms(),
@@ -67,19 +68,19 @@ impl Record {
         }
     }
 
-    /// What the call was about.
+    /// Sets the object that the call acted on.
     pub fn object(mut self, object: impl Into<String>) -> Self {
         self.object = Some(object.into());
         self
     }
 
-    /// The generation that came of it.
+    /// Sets the config generation that the call created.
     pub fn generation(mut self, generation: u64) -> Self {
         self.generation = Some(generation);
         self
     }
 
-    /// A call that was refused or failed.
+    /// Marks the call as denied or failed, with the given status.
     pub fn refused(mut self, status: &Status) -> Self {
         let why: String = status.message().chars().take(RESULT_LIMIT).collect();
         self.result = format!("{:?}: {why}", status.code());
@@ -87,7 +88,7 @@ impl Record {
     }
 }
 
-/// The log.
+/// A shared handle for writing to the audit log.
 #[derive(Clone)]
 pub struct Audit(Arc<Inner>);
 
@@ -98,14 +99,16 @@ struct Inner {
     refusals: Mutex<Refusals>,
 }
 
-/// How many may be written, and how many were not since the last that was.
+/// Rate-limits the logging of denied calls, and counts the calls suppressed since the last logged
+/// one.
 struct Refusals {
     budget: Budget,
     silent: u64,
 }
 
 impl Refusals {
-    /// Whether one may be written, and how many before it were not.
+    /// Returns the number of suppressed entries if a new entry may be logged now, and otherwise
+    /// `None`.
     fn take(&mut self, now: Instant) -> Option<u64> {
         if !self.budget.take(now) {
             self.silent += 1;
@@ -116,7 +119,7 @@ impl Refusals {
 }
 
 impl Audit {
-    /// Lines go to this file and, as events, to the board.
+    /// Creates an audit log at `path`. Each entry is also emitted as an event on the status board.
     pub fn new(path: &Path, board: Arc<Board>) -> Self {
         Self(Arc::new(Inner {
             path: path.to_owned(),
@@ -129,13 +132,14 @@ impl Audit {
         }))
     }
 
-    /// Writes a line; durable when it returns.
+    /// Appends an entry, which is on disk when this returns. A failure raises the `AuditUnwritable`
+    /// condition.
     pub async fn append(&self, record: Record) -> io::Result<()> {
         let inner = Arc::clone(&self.0);
         let work = tokio::task::spawn_blocking(move || inner.append(&record));
         let done = work.await.unwrap_or_else(|e| Err(io::Error::other(e)));
         let wrong = done.as_ref().err().map(|why| {
-            let message = format!("a line could not be written: {why}");
+            let message = format!("cannot write an audit log entry: {why}");
             Condition::new(Kind::AuditUnwritable, "audit log", message)
         });
         self.0
@@ -144,7 +148,8 @@ impl Audit {
         done
     }
 
-    /// Logs a change that has been made. The call fails if the line cannot be written.
+    /// Logs a change that has been made. Returns an error for the caller if the entry cannot be
+    /// written.
     pub async fn confirm(&self, record: Record) -> Result<(), Status> {
         let generation = record
             .generation
@@ -152,12 +157,12 @@ impl Audit {
         self.append(record).await.map_err(|error| {
             let generation = generation.unwrap_or_default();
             Status::internal(format!(
-                "it was done{generation}, but the audit log failed: {error}"
+                "the change was applied{generation}, but writing the audit log failed: {error}"
             ))
         })
     }
 
-    /// Writes a line about a call that its caller may not make, unless there are too many.
+    /// Logs a call that was denied, unless the rate limit for denied calls is exceeded.
     pub async fn refuse(&self, mut record: Record) {
         let refusals = self.0.refusals.lock();
         let taken = refusals
@@ -165,15 +170,15 @@ impl Audit {
             .take(Instant::now());
         let Some(silent) = taken else { return };
         if silent > 0 {
-            record.result += &format!(" (and {silent} refusals before it that are not written)");
+            record.result += &format!(" ({silent} earlier denied calls were not logged)");
         }
         self.note(record).await;
     }
 
-    /// Writes a line about something that happens whether or not it can be written: a refusal, or
-    /// a reboot of a machine whose disk is full.
+    /// Logs an entry and ignores write errors. This is for events that happen regardless, such as a
+    /// denied call or the reboot of a machine with a full disk.
     pub async fn note(&self, record: Record) {
-        // A failure is a condition by now.
+        // `append` has already reported any failure as a condition.
         let _ = self.append(record).await;
     }
 }
@@ -187,7 +192,7 @@ impl Inner {
             ),
             None => format!("{} by {}: {}", record.method, record.by, record.result),
         };
-        // The event first: it reaches the journal even when the disk is full.
+        // Emit the event first, because it reaches the journal even when the disk is full.
         self.board.emit(
             "audit",
             record.object.as_deref().unwrap_or(&record.method),
@@ -251,7 +256,8 @@ impl Inner {
     }
 }
 
-/// Whether a power cut left half a line, which the next one must not continue.
+/// Whether the file ends in a partial line, which a power failure can leave. The next entry must
+/// then start on a new line.
 fn torn(file: &File) -> io::Result<bool> {
     let mut last = [b'\n'];
     if let Some(at) = file.metadata()?.len().checked_sub(1) {

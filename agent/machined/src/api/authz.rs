@@ -1,4 +1,5 @@
-//! Who may call what: one table, enforced before a request's body is read.
+//! Authorizes machine API calls. One table lists the access that each method requires, and it is
+//! enforced before the request body is read.
 
 use std::fmt;
 use std::task::{Context, Poll};
@@ -12,20 +13,20 @@ use super::audit::{Audit, Record};
 use super::metrics;
 use super::peer::Peer;
 
-/// What a client certificate's organization lets its holder do. Each role may do all that the
-/// ones before it may.
+/// The API role that a client certificate's organization grants. Each role includes the permissions
+/// of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Sees state that holds no secrets and no text of workloads.
+    /// May read state that contains no secrets and no workload output.
     Reader,
-    /// Also reads logs, restarts services and the machine.
+    /// May also read logs, restart services and reboot the machine.
     Operator,
-    /// Everything.
+    /// May call every method that is open to a role.
     Admin,
 }
 
 impl Role {
-    /// The word in tables and errors.
+    /// Returns the role's name, as used in tables and error messages.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Reader => "reader",
@@ -34,7 +35,8 @@ impl Role {
         }
     }
 
-    /// The most that a certificate's organizations (O=) allow; `None`: nothing.
+    /// Returns the highest role that a certificate's organizations (O=) grant, or `None` if they
+    /// grant no role.
     pub fn of<'a>(organizations: impl IntoIterator<Item = &'a str>) -> Option<Self> {
         let known = |organization: &str| match organization {
             "machined:reader" => Some(Self::Reader),
@@ -52,14 +54,14 @@ impl fmt::Display for Role {
     }
 }
 
-/// What a method asks of its caller.
+/// The access that an API method requires of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Any certificate of the machine authority, roles or none.
+    /// Any certificate issued by the machine CA, with or without a role.
     Authenticated,
-    /// A machine of the cluster, by its own certificate.
+    /// The certificate of one of the cluster's machines.
     Machine,
-    /// This role or a greater one.
+    /// A certificate with this role or a higher role.
     Role(Role),
 }
 
@@ -67,8 +69,9 @@ const READER: Access = Access::Role(Role::Reader);
 const OPERATOR: Access = Access::Role(Role::Operator);
 const ADMIN: Access = Access::Role(Role::Admin);
 
-/// The table. What is not in it takes an admin, so that a method somebody forgets to enter is
-/// closed, not open. Logs are the operator's: what workloads print may hold secrets.
+/// The access that each method requires. An unlisted method requires the admin role, so that a
+/// forgotten method is closed rather than open. Logs require the operator role because workloads
+/// may print secrets.
 const TABLE: &[(&str, Access)] = &[
     ("/grpc.health.v1.Health/Check", Access::Authenticated),
     ("/grpc.health.v1.Health/Watch", Access::Authenticated),
@@ -106,7 +109,7 @@ const TABLE: &[(&str, Access)] = &[
     ("/machine.v1.RolloutService/AbortRollout", OPERATOR),
 ];
 
-/// What the method at this path asks of its caller.
+/// Returns the access required for the method at this request path.
 pub fn required(path: &str) -> Access {
     TABLE
         .iter()
@@ -114,49 +117,51 @@ pub fn required(path: &str) -> Access {
         .map_or(ADMIN, |(_, access)| *access)
 }
 
-/// Whether a peer may call the method at a path.
+/// Checks that a peer may call the method at this request path.
 pub fn check(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
     let identity = peer.and_then(Peer::identity).ok_or_else(|| {
-        Status::unauthenticated("a client certificate of the machine authority is needed")
+        Status::unauthenticated("a client certificate issued by the machine CA is required")
     })?;
     match (required(path), identity.role) {
         (Access::Authenticated, _) => Ok(()),
         (Access::Machine, _) if identity.machine.is_some() => Ok(()),
         (Access::Machine, _) => Err(Status::permission_denied(format!(
-            "this call is for machines of the cluster; {} is none",
+            "only machines of the cluster may make this call, and {} is not a machine",
             identity.name
         ))),
         (Access::Role(needed), Some(has)) if has >= needed => Ok(()),
         (Access::Role(needed), has) => Err(Status::permission_denied(format!(
-            "this call needs the role {needed}; {} has {}",
+            "this call requires the {needed} role; the role of {} is {}",
             identity.name,
             has.map_or("none", Role::word)
         ))),
     }
 }
 
-/// Whether a peer may have logs with the secrets in them: who may see configs may see them there, too.
+/// Checks that a peer may read unredacted logs if `raw` is set. Only admins may, since they can
+/// already see the secrets in configs.
 pub fn check_raw(peer: &Peer, raw: bool) -> Result<(), Status> {
     let role = peer.identity().and_then(|identity| identity.role);
     if raw && role != Some(Role::Admin) {
         Err(Status::permission_denied(
-            "logs with the secrets in them need the role admin",
+            "reading unredacted logs requires the admin role",
         ))
     } else {
         Ok(())
     }
 }
 
-/// Decides on a call from who calls and the method's path alone.
+/// A function that authorizes a call from only the caller and the method's path.
 pub type Rule = fn(Option<&Peer>, &str) -> Result<(), Status>;
 
-/// A rule as a layer around every service: it is asked before a byte of the request's body is
-/// read. Refusals of callers with a name go to the audit log; strangers must not fill a disk.
+/// A tower layer that applies an authorization rule before any of the request body is read. Only
+/// denied calls from authenticated callers go to the audit log, so that anonymous clients cannot
+/// fill the disk.
 #[derive(Clone)]
 pub struct Guard {
-    /// What decides.
+    /// The function that allows or denies each call.
     pub rule: Rule,
-    /// Where refusals are written down.
+    /// The log that records denied calls.
     pub audit: Audit,
 }
 
@@ -171,7 +176,7 @@ impl<S> Layer<S> for Guard {
     }
 }
 
-/// See [`Guard`].
+/// A service wrapped by [`AuthzLayer`], which authorizes each request before passing it on.
 #[derive(Clone)]
 pub struct Guarded<S> {
     inner: S,
@@ -202,7 +207,8 @@ where
         let named = peer.filter(|peer| peer.identity().is_some());
         let record = named.map(|peer| Record::new(peer, method).refused(&refusal));
         let audit = self.guard.audit.clone();
-        // gRPC says it in a header, which no one else reads.
+        // gRPC reports the error in a header that plain HTTP clients ignore, so they get an HTTP
+        // status code.
         let status = match refusal.code() {
             _ if !metrics::is_plain(path) => StatusCode::OK,
             Code::Unauthenticated => StatusCode::UNAUTHORIZED,

@@ -1,19 +1,20 @@
-//! How often something may be done: so many times at once, and one more after each pause.
+//! Token bucket rate limiting: a burst of actions is allowed, and then one more per refill
+//! interval.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The bounds.
+/// The parameters of a token bucket.
 #[derive(Debug, Clone, Copy)]
 pub struct Rate {
-    /// At once.
+    /// The maximum number of tokens, which can all be used at once.
     pub burst: f64,
-    /// And one more each.
+    /// The time in which the bucket gains one token.
     pub pause: Duration,
 }
 
-/// What is left of it.
+/// A token bucket that limits how often an action may happen.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
     rate: Rate,
@@ -22,7 +23,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// All of it.
+    /// Creates a full token bucket.
     pub fn new(rate: Rate, now: Instant) -> Self {
         let left = rate.burst;
         Self {
@@ -32,7 +33,7 @@ impl Budget {
         }
     }
 
-    /// Whether it may be done now, which counts.
+    /// Takes one token. Returns `false` if the bucket is empty.
     pub fn take(&mut self, now: Instant) -> bool {
         let gained = now
             .duration_since(self.at)
@@ -55,7 +56,7 @@ impl Budget {
     }
 }
 
-/// One for each name.
+/// A rate limiter with a separate token bucket for each name.
 #[derive(Debug)]
 pub struct Budgets {
     rate: Rate,
@@ -63,16 +64,16 @@ pub struct Budgets {
 }
 
 impl Budgets {
-    /// None has taken anything.
+    /// Creates a rate limiter in which every name starts with a full bucket.
     pub fn new(rate: Rate) -> Self {
         let all = Mutex::default();
         Self { rate, all }
     }
 
-    /// As [`Budget::take`].
+    /// Takes one token from the bucket for `name`. Returns `false` if that bucket is empty.
     pub fn take(&self, name: &str, now: Instant) -> bool {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        // Who has asked for nothing lately is as good as new.
+        // Drop full buckets, because they are the same as new ones.
         all.retain(|known, budget| known == name || !budget.is_whole(now));
         let budget = all.entry(name.to_owned());
         budget
@@ -80,7 +81,7 @@ impl Budgets {
             .take(now)
     }
 
-    /// It was not done after all.
+    /// Returns a token to the bucket for `name`, because the action did not happen.
     pub fn give_back(&self, name: &str) {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(budget) = all.get_mut(name) {

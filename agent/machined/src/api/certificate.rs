@@ -1,4 +1,4 @@
-//! Certificates for the cluster's other machines, signed for one call.
+//! Implements `SignCertificate`, which issues certificates to the cluster's other machines.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,15 +14,18 @@ use tonic::Status;
 
 use super::peer::Peer;
 
-/// A request with an RSA key of 16384 bits has half of it.
+/// The maximum size of a CSR, in bytes. A CSR with a 16384-bit RSA key is about half this size.
 const LARGEST: usize = 8 * 1024;
 
-/// Signs the caller's key. Nothing that the request itself says is believed: the name, and what it
-/// answers to, are those of the certificate the caller proved itself by, so that no machine can
-/// become another. What it adds to a server's certificate is the address the call came from, which the
-/// kernel vouches for, unless that is where others are looked for: an address can be taken on the link, and a load
-/// balancer puts its own on what it hands on. `bootstrapping`: the order to make the cluster is not finished.
-/// `claimed`: where others are, by [`claimed`].
+/// Issues a certificate for the key in the caller's CSR.
+///
+/// Nothing else in the CSR is trusted. The subject and SANs are copied from the caller's client
+/// certificate, so that no machine can impersonate another. A server certificate also gets the
+/// call's source address, which the kernel has verified, unless that address is in `reserved`: an
+/// address can be spoofed on the local link, and a load balancer replaces it with its own.
+///
+/// `bootstrapping` is whether the cluster bootstrap is still in progress. `reserved` comes from
+/// [`reserved_addresses`].
 pub(super) fn sign(
     bundle: &Bundle,
     peer: &Peer,
@@ -35,22 +38,22 @@ pub(super) fn sign(
     if purpose == v1::CertificatePurpose::Unspecified {
         let purpose = request.purpose;
         return Err(Status::invalid_argument(format!(
-            "purpose {purpose} is not known"
+            "unknown certificate purpose {purpose}"
         )));
     }
     if request.csr_pem.len() > LARGEST {
         return Err(Status::invalid_argument(format!(
-            "csr_pem has {} bytes, more than {LARGEST}",
+            "csr_pem has {} bytes, but the limit is {LARGEST}",
             request.csr_pem.len()
         )));
     }
     let identity = peer.identity();
     let (identity, names) = identity
         .and_then(|identity| Some((identity, identity.machine.as_ref()?)))
-        .ok_or_else(|| Status::permission_denied("only a machine of the cluster may ask"))?;
+        .ok_or_else(|| Status::permission_denied("only a machine of the cluster may request a certificate"))?;
     if bundle.config.role() != Role::ControlPlane {
         return Err(Status::failed_precondition(
-            "only a control plane machine signs for others: ask one",
+            "this machine cannot sign certificates: send the request to a control plane machine",
         ));
     }
     let own = |usage, lifetime| LeafRequest {
@@ -62,12 +65,12 @@ pub(super) fn sign(
         lifetime,
     };
     let (authority, leaf) = match purpose {
-        // A server's certificate of a day proves nobody to anyone it asks: whoever steals one must
-        // not get a year's identity for it.
+        // The one-day server certificate is not valid for client authentication, so that a stolen
+        // one cannot be exchanged for a one-year identity.
         v1::CertificatePurpose::MachineApi => {
             let mut leaf = own(Usage::Server, Lifetime::MACHINE_API);
-            // Not into what it will ask with again: addresses that it once had would stay its own
-            // for ever.
+            // Add the source address only here, not to the client identity. Renewals copy that
+            // identity's SANs, so old addresses would stay in it forever.
             let from = peer.remote().ip().to_canonical();
             if !claimed.contains(&from) {
                 leaf.ips.insert(from);
@@ -75,10 +78,11 @@ pub(super) fn sign(
             (AuthorityKind::Machine, leaf)
         }
         v1::CertificatePurpose::KubeletClient => {
-            // Until the first node has its pod subnet nobody else may have a node (stages, `Cluster`).
+            // No other node may register until the first node has its pod subnet (see the `Cluster`
+            // stage).
             if bootstrapping {
                 return Err(Status::unavailable(
-                    "the cluster is being made: ask again when its first node has joined",
+                    "the cluster is still bootstrapping: retry after its first node has joined",
                 ));
             }
             let version = *bundle.config.kubernetes_version();
@@ -90,7 +94,7 @@ pub(super) fn sign(
     let secrets = bundle.secrets.as_ref();
     let authority = secrets.and_then(|secrets| secrets.authority(authority));
     let authority =
-        authority.ok_or_else(|| Status::failed_precondition("the authority's key is not here"))?;
+        authority.ok_or_else(|| Status::failed_precondition("this machine does not have the CA's private key"))?;
     authority
         .sign_csr(&request.csr_pem, &leaf, now)
         .map_err(|e| match e {
@@ -101,8 +105,9 @@ pub(super) fn sign(
         })
 }
 
-/// What nobody else of the cluster has a claim on may be in the certificate of the machine of this name: the endpoint, the control planes
-/// that are remembered, etcd's machines, this one, and where all other nodes say that they are.
+/// Returns the addresses that must not be added to the certificate of the machine `name`: the
+/// cluster endpoint, the known control planes, the etcd machines, this machine, and the addresses
+/// that all other nodes report.
 pub(super) fn claimed(
     config: &MachineConfig,
     remembered: &[IpAddr],

@@ -1,4 +1,5 @@
-//! Config calls: apply, confirm, get, history, rollback. No policy of the domain lives here.
+//! Implements the config API calls: apply, confirm, get, history and rollback. The rules for
+//! allowed changes are defined elsewhere.
 
 mod forgotten;
 
@@ -17,22 +18,21 @@ use tonic::Status;
 use super::{NodeControl, convert, document};
 use forgotten::no_key_that_is_needed;
 
-/// Seconds of a try that names none, and at most.
+/// The default and the maximum timeout of a config applied in `try` mode, in seconds.
 const TRY: (u32, u32) = (300, 86_400);
 
-/// Unchanged lines around a change.
+/// The number of unchanged lines shown around each change in a diff.
 const CONTEXT: usize = 3;
 
-/// What became of a document.
+/// The result of an `ApplyConfig` call.
 pub(super) struct ApplyOutcome {
     pub(super) response: v1::ApplyConfigResponse,
     /// Whether the ledger was written.
     pub(super) accepted: bool,
 }
 
-/// Checks a document and, unless that is all that was asked, has it accepted. Until the ledger
-/// takes it nothing is changed, so a document that is refused or only tried on leaves a pending
-/// try as it is.
+/// Validates a config and, unless this is a dry run, stores it in the ledger. Nothing changes
+/// before that write, so a rejected config or a dry run does not affect a pending try.
 pub(super) async fn apply(
     ledger: &Arc<Ledger>,
     request: v1::ApplyConfigRequest,
@@ -70,7 +70,8 @@ pub(super) async fn apply(
     .await?
 }
 
-/// Who has to answer after this change too: a machine that nobody reaches cannot be told better.
+/// Returns the peers that respond now if the network config changes. They must still respond
+/// afterwards, because an unreachable machine cannot be sent a fix.
 async fn witnesses(ledger: &Ledger, new: &Bundle, control: &dyn NodeControl) -> Witnesses {
     let current = ledger.current();
     if current.is_some_and(|current| current.bundle.config.network() != new.config.network()) {
@@ -117,9 +118,8 @@ fn accept(
     let diff = diff(current.as_deref(), &new);
     let changed = current.as_ref().is_none_or(|c| c.text.expose() != new.text);
     let in_force = current.as_ref().map_or(0, |c| c.generation.number);
-    // The same text again is no news, but only where it is in force for good and nothing newer
-    // waits: otherwise sending it is how to call off a staged or tried generation.
-    // A newer one that is damaged is replaced by it.
+    // Identical text is a no-op only if it is active, confirmed and the newest generation.
+    // Otherwise resending it cancels a staged or tried generation, or replaces a damaged newer one.
     let settled = newest == in_force && state_of(ledger, in_force) == Some(State::Confirmed);
     if dry_run || (!changed && settled) {
         let response = v1::ApplyConfigResponse {
@@ -169,19 +169,19 @@ fn mode(request: &v1::ApplyConfigRequest) -> Result<Mode, Status> {
                 timeout_ms: u64::from(seconds) * 1000,
             }),
             seconds => Err(Status::invalid_argument(format!(
-                "try_timeout_seconds is {seconds}, more than {}",
+                "try_timeout_seconds is {seconds}, but the maximum is {}",
                 TRY.1
             ))),
         },
         Err(_) => Err(Status::invalid_argument(format!(
-            "mode {} is not known",
+            "unknown apply mode {}",
             request.mode
         ))),
     }
 }
 
-/// A stream without secrets keeps the ones that are there, so that a change of config need not
-/// carry them around. What the ledger keeps is the whole stream.
+/// Adds the active secrets to a config that has none, so that users need not send secrets with
+/// every change. The ledger always stores the complete text.
 fn keep_secrets(current: &Entry, new: &mut Acceptance) -> Result<(), Status> {
     if new.bundle.secrets.is_some() || current.bundle.secrets.is_none() {
         return Ok(());
@@ -200,15 +200,15 @@ fn keep_secrets(current: &Entry, new: &mut Acceptance) -> Result<(), Status> {
     });
     let whole = whole.ok_or_else(|| {
         Status::failed_precondition(
-            "the secrets in force do not fit this document: send them along",
+            "the machine's current secrets cannot be combined with this config: include the secrets in the request",
         )
     })?;
     (new.text, new.bundle) = whole;
     Ok(())
 }
 
-// Each with the marker line that begins it. `---` at the left margin begins a document wherever it
-// stands, even in block text; PEM's five dashes do not.
+// Splits a YAML stream into documents, each with its marker line. An unindented `---` starts a
+// document even inside a block scalar; the five dashes of PEM do not.
 fn documents(stream: &str) -> Vec<&str> {
     let (mut found, mut start, mut at) = (Vec::new(), 0, 0);
     for line in stream.split_inclusive('\n') {
@@ -222,8 +222,8 @@ fn documents(stream: &str) -> Vec<&str> {
     found
 }
 
-/// New secrets must let the machine show who it is. Those in force are not judged again: a worker
-/// may have outlived what it was enrolled with.
+/// Checks that new secrets give the machine a valid API identity. Unchanged secrets are not checked
+/// again, because a worker's enrolment certificate may have expired.
 fn still_reachable(current: &Entry, new: &Bundle) -> Result<(), Status> {
     if current.bundle.secrets == new.secrets {
         Ok(())
@@ -246,7 +246,7 @@ fn diff(current: Option<&Entry>, new: &Acceptance) -> String {
         .to_string();
     let differs = current.is_none_or(|c| c.text.expose() != new.text);
     if text.is_empty() && differs {
-        "# only comments, layout or the values of secrets differ\n".to_owned()
+        "# the configs differ only in comments, formatting or secret values\n".to_owned()
     } else {
         text
     }
@@ -260,7 +260,7 @@ fn state_of(ledger: &Ledger, number: u64) -> Option<State> {
         .map(|(_, state)| state)
 }
 
-/// The document of a generation, secrets redacted.
+/// Returns the config of a generation, with secrets redacted.
 pub(super) fn get(ledger: &Ledger, number: u64) -> Result<v1::GetConfigResponse, Status> {
     let entry = ledger.get(number).map_err(|e| convert::ledger(&e))?;
     Ok(v1::GetConfigResponse {
@@ -269,7 +269,8 @@ pub(super) fn get(ledger: &Ledger, number: u64) -> Result<v1::GetConfigResponse,
     })
 }
 
-/// What has to be asked before going back to an earlier one, as before a new one.
+/// Runs the same live checks before a rollback as before a new config. Returns the peers that must
+/// still respond afterwards.
 pub(super) async fn asked_before(
     ledger: &Ledger,
     generation: u64,
@@ -284,7 +285,8 @@ pub(super) async fn asked_before(
     Ok(witnesses(ledger, &old.bundle, control).await)
 }
 
-/// Makes an old document the newest generation, unless the machine has become another since.
+/// Stores an earlier config as the newest generation, unless it conflicts with what the machine is
+/// now.
 pub(super) fn rollback(
     ledger: &Ledger,
     request: &v1::RollbackConfigRequest,
@@ -315,11 +317,11 @@ pub(super) fn rollback(
         .map_err(|e| convert::ledger(&e))
 }
 
-/// All generations, oldest first.
+/// Lists all config generations, oldest first.
 pub(super) fn history(ledger: &Ledger) -> v1::ListGenerationsResponse {
     let current = ledger.current().map(|entry| entry.generation.number);
     let generations = ledger.list().into_iter().filter_map(|(generation, state)| {
-        // Pruned since it was listed: not there any more.
+        // Skip a generation that was pruned after it was listed.
         let entry = ledger.get(generation.number).ok()?;
         let is_current = current == Some(generation.number);
         Some(convert::generation(

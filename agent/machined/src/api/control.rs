@@ -1,4 +1,5 @@
-//! What the API has done to the machine, other than through the ledger. Errors are one line that names operation and object.
+//! The traits through which API handlers query and change the machine, other than through the
+//! ledger. Each error is one line that names the operation and the object.
 
 use std::time::Duration;
 
@@ -23,121 +24,127 @@ use serde_json::Value;
 
 use super::ServiceState;
 
-/// The services that this agent looks after.
+/// Lists and restarts the systemd services that the agent manages.
 pub trait Units: Send + Sync {
-    /// The services that this agent looks after; no others can be restarted.
+    /// Lists the services that the agent manages. No other services can be restarted.
     fn services(&self) -> BoxFuture<'_, Result<Vec<ServiceState>, String>>;
-    /// Whether systemd knows a unit of this name, or cannot say.
+    /// Whether systemd has a unit with this name. Also returns `true` if systemd cannot be queried.
     fn has_unit(&self, name: String) -> BoxFuture<'_, bool>;
-    /// Restarts one of them and waits for the job's result.
+    /// Restarts a managed service and waits for the result of the systemd job.
     fn restart(&self, service: String) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// How the machine goes down, and what has to agree.
+/// Reboots and shuts down the machine, and runs the checks that come first.
 pub trait Power: Send + Sync {
-    /// Whether this machine may go down for a while: then it has its turn, until it is well again or
-    /// stays. The error says why not: etcd's quorum would not survive it, with the numbers, or another
-    /// machine has its turn.
+    /// Takes the maintenance lock if this machine may go down. The machine holds the lock until it
+    /// is healthy again or the operation is canceled. Fails if etcd would lose quorum, giving the
+    /// member counts, or if another machine holds the lock.
     fn may_go_down(&self, how: Purpose) -> BoxFuture<'_, Result<(), String>>;
-    /// Whose turn it is to be away, if it is anybody's.
+    /// Returns the maintenance lock and its holder, or `None` if the lock is free.
     fn lock_holder(&self) -> BoxFuture<'_, Result<Option<MaintenanceLock>, String>>;
-    /// Takes an order's last step without waiting for a look.
+    /// Performs an operation's final step, the reboot or shutdown, without waiting for a reconcile
+    /// pass.
     fn go_down(&self, order: String) -> BoxFuture<'_, Result<(), String>>;
-    /// Forgets an order, and takes back what was done for it.
+    /// Cancels an operation and reverts the changes that were made for it.
     fn call_off(&self, order: String, why: String) -> BoxFuture<'_, Result<(), String>>;
     /// Describes what a drain would do to the node's pods.
     fn preview_drain(&self, max_grace: Duration) -> BoxFuture<'_, Result<DrainPreview, String>>;
-    /// Which neighbours answer now.
+    /// Returns the peers and gateways that respond right now.
     fn witnesses(&self) -> BoxFuture<'_, Witnesses>;
 }
 
-/// etcd's members.
+/// Queries and maintains the members of the etcd cluster.
 pub trait Members: Send + Sync {
-    /// etcd's members, as one with a vote lists them.
+    /// Lists the etcd members, as reported by a voting member.
     fn members(&self) -> BoxFuture<'_, Result<Vec<Member>, String>>;
-    /// etcd's members, as one with a vote lists them that is not this machine's.
+    /// Lists the etcd members, as reported by a voting member on another machine.
     fn members_elsewhere(&self) -> BoxFuture<'_, Result<Vec<Member>, String>>;
-    /// Takes one out, whatever that costs.
+    /// Removes an etcd member without any safety checks.
     fn remove_member(&self, id: MemberId, name: String) -> BoxFuture<'_, Result<(), String>>;
-    /// Has this machine's member hand over if it leads; the new leader's name.
+    /// Transfers etcd leadership away from this machine's member if it is the leader. Returns the
+    /// new leader's name.
     fn forfeit(&self) -> BoxFuture<'_, Result<Option<String>, String>>;
-    /// Has any member hand over if it leads; the new leader's name.
+    /// Transfers etcd leadership away from the given member if it is the leader. Returns the new
+    /// leader's name.
     fn replace_leader(&self, member: Member) -> BoxFuture<'_, Result<Option<String>, String>>;
-    /// What every member says of itself, with or without a quorum.
+    /// Returns the status that each etcd member reports. This works without a quorum.
     fn etcd(&self) -> BoxFuture<'_, Result<EtcdSeen, String>>;
-    /// Takes an alarm back, whatever that hides.
+    /// Disarms an etcd alarm without checking whether its cause is resolved.
     fn disarm(&self, id: MemberId, alarm: String) -> BoxFuture<'_, Result<(), String>>;
-    /// Has etcd forget what was before now; the revision.
+    /// Compacts etcd's history up to the current revision, and returns that revision.
     fn compact(&self) -> BoxFuture<'_, Result<i64, String>>;
-    /// Has a member give back what its database does not use.
+    /// Defragments a member's database to release its unused space.
     fn defragment(&self, member: Member) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// What etcd holds: copies of it, recovery, and whether a new cluster may begin.
+/// Access to etcd's data: snapshots, backups, recovery and the checks before a bootstrap.
 pub trait EtcdData: Send + Sync {
-    /// All of etcd's data: parts of a file, and how much is still to come.
+    /// Streams a snapshot of etcd as file chunks, each with the number of bytes remaining.
     fn snapshot(&self) -> BoxFuture<'_, Result<Snapshot, String>>;
-    /// Proven copies of it that are kept here, the newest first.
+    /// Lists the verified etcd backups on this machine, newest first.
     fn backups(&self) -> BoxFuture<'_, Result<Vec<Kept>, String>>;
-    /// One of them, as a snapshot is given; none where there is none of that name.
+    /// Streams the named backup like a snapshot. Returns `None` if there is no such backup.
     fn backup(&self, name: String) -> BoxFuture<'_, Result<Option<Snapshot>, String>>;
-    /// All that decides about a recovery here.
+    /// Collects the facts that determine whether etcd can be recovered on this machine.
     fn survey(&self) -> BoxFuture<'_, Result<Survey, String>>;
-    /// Secrets that are encrypted in the data that an order has set aside.
+    /// Lists the encrypted Secrets in the etcd data that an operation has set aside.
     fn encrypted_aside(&self, order: String) -> BoxFuture<'_, Result<Vec<Encrypted>, String>>;
-    /// The names of Kubernetes Secrets that could not be read any more with these keys.
+    /// Returns the names of the Kubernetes Secrets that these keys cannot decrypt.
     fn secrets_unread_by(&self, keys: EncryptionKeys)
     -> BoxFuture<'_, Result<Vec<String>, String>>;
-    /// Calls an order to bootstrap off that has begun nothing yet.
+    /// Cancels a bootstrap operation that has not made any changes yet.
     fn call_off_bootstrap(&self) -> BoxFuture<'_, Result<(), String>>;
-    /// Whether a new cluster may begin here. The error says why not: this machine or a peer that
-    /// answers has a cluster's data.
+    /// Checks that a new cluster may be bootstrapped here. Fails if this machine or a reachable
+    /// peer already has cluster data.
     fn may_bootstrap(&self) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// The cluster's bootstrap tokens.
+/// Creates, lists and deletes Kubernetes bootstrap tokens.
 pub trait Tokens: Send + Sync {
-    /// Has the cluster keep the Secret of a bootstrap token with this id.
+    /// Creates the Secret of the bootstrap token with this ID.
     fn create_token(&self, id: String, secret: Value) -> BoxFuture<'_, Result<(), TokenError>>;
-    /// The cluster's bootstrap tokens.
+    /// Lists the cluster's bootstrap tokens.
     fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenSeen>, TokenError>>;
-    /// Has the cluster forget one.
+    /// Deletes the bootstrap token with this ID.
     fn delete_token(&self, id: String) -> BoxFuture<'_, Result<(), TokenError>>;
 }
 
-/// Versions of this system.
+/// Reports the installed OS versions and stages new releases.
 pub trait Versions: Send + Sync {
-    /// What there is of this system here.
+    /// Returns the OS versions on this machine and the state of its upgrades.
     fn system(&self) -> System;
-    /// What this machine does now that another version has to do as well.
+    /// Records which health checks pass now. A new version must pass the same checks.
     fn works(&self) -> BoxFuture<'_, Works>;
-    /// Returns what the version in the inactive slot refuses in this machine's config.
+    /// Returns the problems that the version in the inactive slot finds in this machine's config.
     fn config_problems_of_inactive_version(&self) -> BoxFuture<'_, Result<Vec<String>, String>>;
-    /// Has the release that was received written beside the system that runs, and tells how far that is until it is done.
+    /// Writes the received release to the inactive slot, and streams the progress until it is done.
     fn write_release(&self) -> BoxStream<'static, Result<release::Progress, String>>;
 }
 
-/// What raising a minor needs.
+/// The queries that precede a minor version upgrade of Kubernetes or etcd.
 pub trait Raises: Send + Sync {
-    /// The minor that a part of this machine runs with, where it answers.
+    /// Returns the minor version that a component on this machine reports, or `None` if it does not
+    /// respond.
     fn answers(&self, part: Part) -> BoxFuture<'_, Option<u16>>;
-    /// That of the API server at the cluster's endpoint.
+    /// Returns the minor version of the API server at the cluster endpoint.
     fn cluster_minor(&self) -> BoxFuture<'_, Option<u16>>;
-    /// What the cluster has against its API servers going from one minor to another.
+    /// Returns the preflight failures that prevent upgrading the API servers from minor version
+    /// `from` to `to`.
     fn objections(&self, from: u16, to: u16) -> BoxFuture<'_, Result<Vec<String>, String>>;
-    /// Whether a copy of etcd's data was just taken here, or why that has failed; without one it is begun. The outer error: not now.
+    /// Whether this machine has a recent etcd backup; starts one if not. The inner error means that
+    /// the backup failed, and the outer error that the caller should retry later.
     fn has_fresh_copy(&self) -> BoxFuture<'_, Result<Result<bool, String>, String>>;
 }
 
-/// What a reset needs beyond its order.
+/// The queries and cluster changes that a reset needs besides its stored operation.
 pub trait Resets: Send + Sync {
-    /// This machine's disks.
+    /// Returns the disk information needed to plan a reset.
     fn storage(&self, config: MachineConfig) -> BoxFuture<'_, Storage>;
-    /// Deletes the node of another machine, which has given it up by this order.
+    /// Deletes the Node of another machine, if the given reset operation has marked it.
     fn delete_node(&self, name: String, order: String) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// All of it.
+/// Combines all the traits through which API handlers control the machine.
 pub trait NodeControl:
     Units + Power + Members + EtcdData + Tokens + Versions + Raises + Resets
 {

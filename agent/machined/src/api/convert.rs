@@ -1,4 +1,4 @@
-//! Errors, stages, conditions and events as protobuf has them.
+//! Converts errors, stages, conditions and events to their gRPC and protobuf forms.
 
 use machine_config::Problems;
 use machine_node::conditions::Condition;
@@ -10,17 +10,19 @@ use tonic::{Code, Status};
 
 use crate::status;
 
-/// Bytes of problems sent along with a refusal. They travel in HTTP/2 trailers, which clients
-/// bound (16 KiB is usual), and grow by a third on the way. Whoever has more runs the validator.
+/// The maximum size of the problem details in an error, in bytes. They are sent in HTTP/2 trailers,
+/// which clients limit (usually to 16 KiB), and base64 adds a third. Users can run the validator to
+/// see the rest.
 const DETAILS: usize = 8 * 1024;
 
-/// Problems told in the message itself.
+/// The number of problems that are quoted in the status message itself.
 const TOLD: usize = 3;
 
-/// The longest message; its blanks grow threefold on the way.
+/// The maximum length of a status message, in characters. Percent-encoding triples the size of each
+/// space.
 const MESSAGE: usize = 800;
 
-/// A refused document, with its problems as details.
+/// Returns the `InvalidArgument` status for an invalid config, with its problems as details.
 pub fn problems(problems: &Problems) -> Status {
     let (mut details, mut size) = (v1::Problems::default(), 0);
     for problem in problems {
@@ -63,7 +65,8 @@ pub fn problems(problems: &Problems) -> Status {
     )
 }
 
-/// One problem that no document alone has: it is about what is there already.
+/// Returns the `FailedPrecondition` status for a valid config whose field at `path` conflicts with
+/// the machine's current state.
 pub fn conflict(path: &str, message: String, hint: &str) -> Status {
     let problem = v1::Problem {
         path: path.to_owned(),
@@ -79,12 +82,12 @@ pub fn conflict(path: &str, message: String, hint: &str) -> Status {
     Status::with_details(Code::FailedPrecondition, message, details.into())
 }
 
-/// A config change that the planner refuses.
+/// Returns the gRPC status for a config change that the planner rejects.
 pub fn config_conflict(refused: machine_plan::config_change::Conflict) -> Status {
     conflict(refused.field, refused.message, &refused.hint)
 }
 
-/// What the ledger refused.
+/// Converts a ledger error to a gRPC status.
 pub fn ledger(error: &LedgerError) -> Status {
     let message = chain(error);
     match error {
@@ -95,12 +98,11 @@ pub fn ledger(error: &LedgerError) -> Status {
             ) =>
         {
             Status::resource_exhausted(format!(
-                "{message}; nothing was accepted, and what was accepted before is kept: \
-                 free space on the state partition (machinectl status names what is full), \
-                 then send it again"
+                "{message}; the change was not saved, and the previous config is kept: free up \
+                 space on the state partition (machinectl status shows what is full), then retry"
             ))
         }
-        LedgerError::Io { .. } => Status::unavailable(format!("{message}; nothing was accepted")),
+        LedgerError::Io { .. } => Status::unavailable(format!("{message}; the change was not saved")),
         LedgerError::Stale { .. } => Status::aborted(message),
         LedgerError::Missing(_) => Status::not_found(message),
         LedgerError::NoTry | LedgerError::OtherTry { .. } | LedgerError::Bootstrapped { .. } => {
@@ -109,12 +111,12 @@ pub fn ledger(error: &LedgerError) -> Status {
     }
 }
 
-/// A sender's clock; protobuf's absent value is 0.
+/// Converts the sender's timestamp to an `Option`. Protobuf encodes an absent value as 0.
 pub fn sent(ms: i64) -> Option<i64> {
     (ms > 0).then_some(ms)
 }
 
-/// One line of the history.
+/// Converts a config generation to its protobuf form.
 pub fn generation(
     generation: Generation,
     digest: &str,
@@ -131,7 +133,7 @@ pub fn generation(
     }
 }
 
-/// One event.
+/// Converts a status board event to its protobuf form.
 pub fn event(event: status::Event) -> v1::Event {
     v1::Event {
         number: event.number,
@@ -142,7 +144,7 @@ pub fn event(event: status::Event) -> v1::Event {
     }
 }
 
-/// One stage.
+/// Converts a stage's status to its protobuf form.
 pub fn stage(stage: status::StageStatus) -> v1::Stage {
     v1::Stage {
         name: stage.name.to_owned(),
@@ -153,7 +155,7 @@ pub fn stage(stage: status::StageStatus) -> v1::Stage {
     }
 }
 
-/// One condition.
+/// Converts a condition to its protobuf form.
 pub fn condition(condition: Condition) -> v1::Condition {
     v1::Condition {
         name: condition.kind.word().to_owned(),

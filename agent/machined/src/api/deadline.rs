@@ -1,4 +1,4 @@
-//! How long a call may take to be answered.
+//! Enforces a server-side deadline on machine API calls.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -8,15 +8,16 @@ use http::{Request, Response};
 use tonic::Status;
 use tower::{Layer, Service};
 
-/// A call that has not answered by then is given up. What a machine sends as a stream only has to begin by then.
-/// Restarting a service may take systemd's 90 s.
+/// The time in which a call must respond. A streaming response only has to start by then. It allows
+/// for the 90 s that systemd may take to restart a service.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Calls whose client sends gigabytes first, over any line: these end when nothing more comes, which is theirs
-/// to see.
+/// Calls without a deadline, because the client first uploads gigabytes over a link of any speed.
+/// These calls apply their own idle timeout.
 const UPLOADS: [&str; 1] = ["/machine.v1.MachineService/EtcdRecover"];
 
-/// The deadline as a layer around every service. A client may ask for a shorter one of its own.
+/// A tower layer that applies the call deadline to every service. A client may request a shorter
+/// deadline.
 #[derive(Clone, Copy)]
 pub(super) struct Deadline;
 
@@ -28,7 +29,7 @@ impl<S> Layer<S> for Deadline {
     }
 }
 
-/// See [`Deadline`].
+/// A service wrapped by [`DeadlineLayer`], which fails calls that exceed the deadline.
 #[derive(Clone)]
 pub(super) struct Limited<S>(S);
 
@@ -55,7 +56,7 @@ where
         Box::pin(async move {
             let answer = tokio::time::timeout(DEADLINE, answer).await;
             answer.unwrap_or_else(|_| {
-                let why = format!("not answered within {} s", DEADLINE.as_secs());
+                let why = format!("the agent did not complete the call within {} s", DEADLINE.as_secs());
                 Ok(Status::deadline_exceeded(why).into_http())
             })
         })

@@ -1,9 +1,10 @@
-//! What a machine without a config serves, and all it serves: enrolment.
+//! The enrolment service, which is the only API that a machine without a config serves.
 //!
-//! Both ends prove themselves before a byte of config is read. With a trust anchor given before
-//! boot that is plain mutual TLS. Without one the machine shows a code, and both ends show that
-//! they know it by an HMAC over this TLS connection's exporter: a man in the middle has two
-//! connections with two exporters, so neither proof fits the other.
+//! Both sides authenticate before any config is read. With a trust anchor provided before boot,
+//! they use mutual TLS. Otherwise the machine shows a code on its console, and each side proves
+//! that it knows the code with an HMAC over the TLS connection's exporter value. A man in the
+//! middle has two connections with different exporter values, so neither proof is valid on the
+//! other connection.
 
 mod anchor;
 mod attempts;
@@ -38,22 +39,22 @@ const PROVE: &str = "/machine.v1.EnrolmentService/Prove";
 const ENROL: &str = "/machine.v1.EnrolmentService/Enrol";
 const INSTALL: &str = "/machine.v1.EnrolmentService/Install";
 
-/// Bytes of a message that strangers may send: a proof has 32.
+/// The maximum size of a message from an unauthenticated client, in bytes. A proof has 32 bytes.
 const PROOF_LIMIT: usize = 256;
 
-/// How maintenance ended.
+/// The reason why maintenance mode ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// A config is in the ledger, and its sender has been told.
+    /// A config was stored in the ledger, and its sender has received the response.
     Enrolled {
-        /// The generation it became.
+        /// The generation number of the stored config.
         generation: u64,
     },
-    /// `stop` was cancelled.
+    /// The `stop` token was canceled before a config arrived.
     Stopped,
 }
 
-/// Serves enrolment until a config was accepted, or `stop`.
+/// Serves the enrolment API until a config is accepted or `stop` is canceled.
 pub async fn maintain(
     listener: Arc<TcpListener>,
     anchor: Anchor,
@@ -98,33 +99,35 @@ pub async fn maintain(
     Ok(generation.map_or(Ended::Stopped, |generation| Ended::Enrolled { generation }))
 }
 
-/// Enrolment by a trust anchor: an administrator's certificate, and nothing but enrolment.
+/// Authorizes enrolment with a trust anchor: requires an admin certificate and allows only
+/// enrolment calls.
 fn by_credential(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
     let identity = peer.and_then(Peer::identity).ok_or_else(|| {
-        Status::unauthenticated("a client certificate of the machine authority is needed")
+        Status::unauthenticated("a client certificate issued by the machine CA is required")
     })?;
     match (identity.role, path) {
         (Some(Role::Admin), PROVE | ENROL | INSTALL) => Ok(()),
         (Some(Role::Admin), _) => Err(maintenance()),
         _ => Err(Status::permission_denied(
-            "enrolling a machine needs the role admin",
+            "enrolling a machine requires the admin role",
         )),
     }
 }
 
-/// Enrolment by code: until the code is proved, only that.
+/// Authorizes enrolment with a code: only `Prove` is allowed until the client has proved that it
+/// knows the code.
 fn by_code(peer: Option<&Peer>, path: &str) -> Result<(), Status> {
     match (peer.is_some_and(Peer::proved), path) {
         (_, PROVE) | (true, ENROL | INSTALL) => Ok(()),
         (true, _) => Err(maintenance()),
         (false, _) => Err(Status::unauthenticated(
-            "this machine waits for its enrolment code: prove it on this connection first",
+            "this machine requires its enrolment code: prove the code on this connection first",
         )),
     }
 }
 
 fn maintenance() -> Status {
-    Status::unimplemented("this machine has no config yet and only takes one")
+    Status::unimplemented("this machine is in maintenance mode: it has no config yet and accepts only enrolment calls")
 }
 
 #[derive(Clone)]
@@ -132,9 +135,10 @@ struct Enrolment {
     attempts: Arc<Option<Attempts>>,
     ledger: Arc<Ledger>,
     audit: Audit,
-    // On a medium, which keeps nothing.
+    // Set if the machine runs from an installer image, which cannot store a config.
     installer: Option<Arc<Installer>>,
-    // Held while a config is accepted: of two senders one is first.
+    // The generation of the accepted config. Locked while a config is being stored, so that only
+    // one of two concurrent senders succeeds.
     enrolled: Arc<Mutex<Option<u64>>>,
     done: CancellationToken,
 }
@@ -148,7 +152,7 @@ impl EnrolmentService for Enrolment {
         let peer = peer_of(&request)?;
         let attempts = self.attempts.as_ref().as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this machine was given a trust anchor: it has no code, certificates prove both ends",
+                "this machine has no enrolment code: it was given an enrolment bundle and authenticates with certificates",
             )
         })?;
         let proof = &request.get_ref().proof;
@@ -163,7 +167,7 @@ impl EnrolmentService for Enrolment {
             }
             Err(refusal) => {
                 let status = refused(refusal);
-                // Those who have to wait would fill the log.
+                // Do not log rate-limited attempts, which would fill the audit log.
                 if !matches!(refusal, Refusal::Wait(_)) {
                     self.audit
                         .note(Record::new(&peer, "Prove").refused(&status))
@@ -179,7 +183,7 @@ impl EnrolmentService for Enrolment {
         request: Request<v1::EnrolRequest>,
     ) -> Result<Response<v1::EnrolResponse>, Status> {
         let peer = peer_of(&request)?;
-        // The guard has asked this already; asked again where it matters.
+        // The authorization layer has already checked this. Check again as defense in depth.
         if !peer.proved() {
             return Err(Status::unauthenticated("prove the enrolment code first"));
         }
@@ -201,7 +205,7 @@ impl EnrolmentService for Enrolment {
         }
         let installer = self.installer.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "this machine runs from its disk already: machinectl apply-config gives it its config",
+                "this machine already runs from its disk: send its config with machinectl apply-config",
             )
         })?;
         let request = request.into_inner();
@@ -230,9 +234,10 @@ impl Enrolment {
         let record = Record::new(peer, "Enrol");
         match self.accept(peer, request).await {
             Ok(generation) => {
-                // Accepted is accepted: it is in the ledger, whatever becomes of this line.
+                // The config is already in the ledger, so a failure to log it does not fail the
+                // call.
                 self.audit.note(record.generation(generation)).await;
-                // Answers under way are still sent before the server ends.
+                // The server sends pending responses before it stops.
                 self.done.cancel();
                 Ok(v1::EnrolResponse { generation })
             }
@@ -247,13 +252,13 @@ impl Enrolment {
         let (text, bundle) = read_first(request.document).await?;
         if self.installer.is_some() {
             return Err(Status::failed_precondition(
-                "this machine runs from a medium, which keeps nothing: machinectl install puts it on its disk",
+                "this machine runs from an installer image and cannot store a config: install it to disk with machinectl install",
             ));
         }
         let mut enrolled = self.enrolled.lock().await;
         if let Some(generation) = *enrolled {
             return Err(Status::failed_precondition(format!(
-                "this machine has a config already, generation {generation}"
+                "this machine already has a config (generation {generation})"
             )));
         }
         let acceptance = Acceptance {
@@ -272,7 +277,7 @@ impl Enrolment {
     }
 }
 
-/// What nobody has sent, but a source had: the same is asked of it.
+/// Validates a config that was found at boot, with the same checks as a config sent over the API.
 pub async fn first_config(found: Found) -> anyhow::Result<Acceptance> {
     let bytes = found.text.expose().as_bytes().to_vec();
     let read = read_first(bytes).await;
@@ -294,7 +299,8 @@ async fn read_first(document: Vec<u8>) -> Result<(String, Bundle), Status> {
     Ok((text, bundle))
 }
 
-/// Strangers may call `Prove`.
+/// Applies the message size limits. The limit for `Prove` is small because unauthenticated clients
+/// may call it.
 fn limited(service: Enrolment) -> Limited<EnrolmentServiceServer<Enrolment>> {
     let service = EnrolmentServiceServer::new(service);
     let limited = |bytes| service.clone().max_decoding_message_size(bytes);

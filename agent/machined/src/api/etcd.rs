@@ -1,4 +1,5 @@
-//! etcd's members: seen, taken out, copied.
+//! Implements the etcd API calls that list and remove members, and that download snapshots and
+//! backups.
 
 pub(super) mod care;
 pub(super) mod orders;
@@ -15,15 +16,15 @@ use tonic::Status;
 
 use super::NodeControl;
 
-/// All members, as one with a vote lists them.
+/// Lists all etcd members, as reported by a voting member.
 pub(super) async fn members(control: &dyn NodeControl) -> Result<v1::EtcdMembersResponse, Status> {
     let members = control.members().await.map_err(Status::unavailable)?;
     let members = members.into_iter().map(shown).collect();
     Ok(v1::EtcdMembersResponse { members })
 }
 
-/// Takes out a member that is gone. One that answers is not, and one that the others cannot do
-/// without stays; both are said before anything is done. Returns its name.
+/// Removes a dead etcd member and returns its name. Refuses, before changing anything, if the
+/// member still responds or the cluster needs it for quorum.
 pub(super) async fn remove(
     control: &dyn NodeControl,
     request: &v1::EtcdRemoveMemberRequest,
@@ -34,13 +35,13 @@ pub(super) async fn remove(
     let member = member.ok_or_else(|| Status::not_found(format!("etcd has no member {id}")))?;
     let refused = match removal_refused(&members, id) {
         None if member.answers() && !request.force => Some(format!(
-            "{} answers: shut its machine down first, or say that it is meant (force)",
+            "etcd member {} is still responding: shut its machine down first, or use --force",
             member.shown()
         )),
         None if !request.force => {
             let maintenance_lock = control.lock_holder().await;
             let maintenance_lock = maintenance_lock
-                .map_err(|why| Status::unavailable(format!("{why}; --force does not ask")))?;
+                .map_err(|why| Status::unavailable(format!("{why}; --force skips this check")))?;
             maintenance_lock::removal_refused(&members, id, maintenance_lock.as_ref())
         }
         refused => refused,
@@ -54,7 +55,8 @@ pub(super) async fn remove(
     Ok(name)
 }
 
-/// The whole of etcd's data, as etcdctl would save it: its last 32 bytes are the SHA-256 of the rest.
+/// Streams an etcd snapshot in the format of `etcdctl snapshot save`: the last 32 bytes are the
+/// SHA-256 of the rest.
 pub(super) async fn snapshot(
     control: &dyn NodeControl,
 ) -> Result<BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>>, Status> {
@@ -74,7 +76,7 @@ fn parts(stream: Snapshot) -> BoxStream<'static, Result<v1::EtcdSnapshotResponse
     stream.boxed()
 }
 
-/// Copies that the machine has taken by itself.
+/// Lists the etcd backups that this machine has taken automatically.
 pub(super) async fn backups(control: &dyn NodeControl) -> Result<v1::EtcdBackupsResponse, Status> {
     let kept = control.backups().await.map_err(Status::internal)?;
     let shown = |kept: Kept| v1::EtcdBackupInfo {
@@ -92,12 +94,12 @@ pub(super) async fn backups(control: &dyn NodeControl) -> Result<v1::EtcdBackups
     Ok(v1::EtcdBackupsResponse { backups })
 }
 
-/// One of them.
+/// Streams the etcd backup with the given name.
 pub(super) async fn backup(
     control: &dyn NodeControl,
     name: String,
 ) -> Result<BoxStream<'static, Result<v1::EtcdSnapshotResponse, Status>>, Status> {
-    let missing = format!("there is no {name} here: machinectl etcd backups lists what there is");
+    let missing = format!("this machine has no etcd backup {name}; list the backups with machinectl etcd backups");
     let found = control.backup(name).await.map_err(Status::internal)?;
     Ok(parts(found.ok_or_else(|| Status::not_found(missing))?))
 }
@@ -106,7 +108,7 @@ fn shown(member: Member) -> v1::EtcdMember {
     let (applied_index, silent) = match &member.applied {
         Probe::Seen(index) => (*index, String::new()),
         Probe::Unreadable(why) => (0, why.clone()),
-        Probe::Absent => (0, "another member answers at its address".to_owned()),
+        Probe::Absent => (0, "a different etcd member responds at this member's address".to_owned()),
     };
     v1::EtcdMember {
         id: member.id.0,

@@ -1,5 +1,5 @@
-//! The event stream: kept events from a number on, then live ones, and a word where some are
-//! missing.
+//! Streams events: first the retained events from a given number, then live events. A `gap` event
+//! marks any that are missing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,18 +10,19 @@ use tokio::sync::broadcast::{Receiver, error::RecvError};
 
 use crate::status::{Board, Event};
 
-/// Events from a number on; with `follow`, without end.
+/// Streams the events starting at number `from`. With `follow`, the stream continues with live
+/// events and never ends.
 pub(super) fn stream(
     board: Arc<Board>,
     from: u64,
     follow: bool,
 ) -> impl Stream<Item = Event> + Send + 'static {
     let mut tail = Tail::new(board, from, follow);
-    // Numbers begin anew with the agent: a number that was not given yet is one of its
-    // predecessor's.
+    // Numbering restarts with the agent, so a number that is not assigned yet comes from an earlier
+    // run.
     if from > tail.board.last_event() + 1 {
         tail = Tail::new(tail.board, 0, follow);
-        let message = format!("the agent was started anew: no event {from} yet; these are all");
+        let message = format!("the agent has restarted and has no event {from} yet; showing all events");
         tail.queue.push_front(note(0, message));
     }
     unfold(
@@ -34,7 +35,7 @@ struct Tail {
     board: Arc<Board>,
     queue: VecDeque<Event>,
     live: Receiver<Event>,
-    // The number that comes next if none is missing; 0: any.
+    // The number of the next event if none is missing, or 0 to accept any number.
     expected: u64,
     follow: bool,
 }
@@ -62,7 +63,8 @@ impl Tail {
             match self.live.recv().await {
                 Ok(event) if event.number < self.expected => {}
                 Ok(event) => self.queue.push_back(event),
-                // This reader was too slow for the channel; most of it is still kept.
+                // This reader fell behind the channel. The status board still retains most of the
+                // missed events.
                 Err(RecvError::Lagged(_)) => {
                     let (kept, live) = self.board.events_from(self.expected);
                     (self.queue, self.live) = (kept.into(), live);
@@ -76,7 +78,7 @@ impl Tail {
         let missing = event.number.saturating_sub(self.expected);
         if self.expected > 0 && missing > 0 {
             self.expected = event.number;
-            let message = format!("{missing} events are no longer kept");
+            let message = format!("{missing} events were dropped from the event history");
             let note = note(event.number - 1, message);
             self.queue.push_front(event);
             return note;
@@ -88,7 +90,8 @@ impl Tail {
     }
 }
 
-// Carries the last missing number, so that whoever resumes after it misses nothing more.
+// Creates a `gap` event. It carries the last missing number, so that a client that resumes after it
+// misses nothing more.
 fn note(number: u64, message: String) -> Event {
     let time_ms = machine_node::time::now_ms();
     Event {

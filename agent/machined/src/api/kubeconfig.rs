@@ -1,4 +1,4 @@
-//! An administrator's kubeconfig, made for one call.
+//! Generates an admin kubeconfig with a new client certificate for each call.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,23 +6,24 @@ use machine_config::{Bundle, Role};
 use machine_pki::{Authority, AuthorityKind, LeafRequest, Secret, Usage};
 use tonic::Status;
 
-/// What 0 means: a year, as kubeadm's.
+/// The certificate lifetime if the request specifies 0: one year, as in kubeadm.
 const DEFAULT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Shorter ones expire on the way to whoever uses them; longer ones outlive the authority.
+/// The minimum and maximum certificate lifetime. A shorter certificate could expire before it is
+/// used, and a longer one would outlive the CA.
 const BOUNDS: (Duration, Duration) = (
     Duration::from_secs(600),
     Duration::from_secs(10 * 365 * 24 * 3600),
 );
 
-/// The name in the certificate and the file, as kubeadm's.
+/// The user name in the certificate and the kubeconfig, the same as in kubeadm.
 const USER: &str = "kubernetes-admin";
 
-/// From this minor version on kubeadm gives administrators a group that a role binding can take
-/// rights from, instead of the one that is above all authorization.
+/// The Kubernetes minor version from which kubeadm puts admins in `kubeadm:cluster-admins`, whose
+/// rights come from a role binding, instead of `system:masters`, which bypasses authorization.
 const CLUSTER_ADMINS_SINCE: u16 = 29;
 
-/// What is asked for, where 0 leaves it to the machine.
+/// Returns the requested certificate lifetime, or the default if `seconds` is 0.
 pub(super) fn lifetime(seconds: u32) -> Duration {
     match seconds {
         0 => DEFAULT,
@@ -38,7 +39,7 @@ pub(super) fn make(
     let lifetime = lifetime(lifetime_seconds);
     if lifetime < BOUNDS.0 || lifetime > BOUNDS.1 {
         return Err(Status::invalid_argument(format!(
-            "lifetime_seconds is {lifetime_seconds}; it must be from {} to {}, or 0 for a year",
+            "lifetime_seconds is {lifetime_seconds}; it must be between {} and {}, or 0 for one year",
             BOUNDS.0.as_secs(),
             BOUNDS.1.as_secs()
         )));
@@ -46,7 +47,7 @@ pub(super) fn make(
     let config = &bundle.config;
     if config.role() != Role::ControlPlane {
         return Err(Status::failed_precondition(
-            "only a control plane machine can make a kubeconfig: ask one",
+            "this machine cannot generate a kubeconfig: send the request to a control plane machine",
         ));
     }
     let pair = bundle
@@ -55,7 +56,7 @@ pub(super) fn make(
         .and_then(|secrets| secrets.kubernetes_ca.as_ref());
     let (certificate, key) = pair
         .and_then(|pair| Some((pair.certificate.as_str(), pair.key.as_ref()?)))
-        .ok_or_else(|| Status::failed_precondition("the Kubernetes authority's key is not here"))?;
+        .ok_or_else(|| Status::failed_precondition("this machine does not have the private key of the Kubernetes CA"))?;
     let group = if config.kubernetes_version().at_least(CLUSTER_ADMINS_SINCE) {
         "kubeadm:cluster-admins"
     } else {

@@ -1,5 +1,5 @@
-//! A service whose methods take long messages or short ones: who may call little must not make the machine hold a document's worth of
-//! memory for each call.
+//! Applies a small or a large message size limit depending on the method. Otherwise a client with
+//! few permissions could make the agent buffer a config-sized message for each call.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -9,14 +9,14 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-/// The same service twice, with two limits.
+/// Routes each call to one of two copies of a service, which have different message size limits.
 #[derive(Clone)]
 pub struct Limited<S> {
-    /// For most methods.
+    /// The service with the small limit, used for most methods.
     pub short: S,
-    /// For those that are sent documents and files.
+    /// The service with the large limit, used for methods that receive configs and files.
     pub long: S,
-    /// Whether the method at a path is one of those.
+    /// Whether the method at a request path gets the large limit.
     pub is_long: fn(&str) -> bool,
 }
 

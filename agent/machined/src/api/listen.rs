@@ -1,4 +1,5 @@
-//! From the socket to proven TLS connections, with a bound on everything a stranger can hold.
+//! Accepts TCP connections and performs their TLS handshakes, and limits every resource that an
+//! unauthenticated client can hold.
 
 use std::future::Future;
 use std::io;
@@ -20,29 +21,31 @@ use tonic::transport::server::Connected;
 use super::peer::{EXPORTER_LABEL, EXPORTER_LENGTH, Peer, PeerIdentity};
 use super::tls::ServerTls;
 
-/// The longest a handshake may take. A guest under emulation needs about a second.
+/// Timeout for a TLS handshake. An emulated guest needs about a second.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// The longest a connection may stay without proving who it is: a person types the code before
-/// connecting, not after.
+/// How long a connection may stay unauthenticated. Users type the enrolment code before they
+/// connect, so this can be short.
 const UNPROVED: Duration = Duration::from_secs(60);
 
-/// Connections at once; each costs some 100 KiB in the worst case.
+/// The maximum number of concurrent connections. Each uses up to about 100 KiB.
 const CONNECTIONS: usize = 96;
 
-/// Handshakes at once.
+/// The maximum number of concurrent TLS handshakes.
 const HANDSHAKES: usize = 24;
 
-/// Connections from one source (an IPv4 address or an IPv6 /64) at once.
+/// The maximum number of concurrent connections from one source (an IPv4 address or an IPv6 /64).
 const PER_SOURCE: usize = 24;
 
-/// And those of them whose handshake is not finished: no certificate is needed for these.
+/// The maximum number of unfinished handshakes from one source. A client needs no certificate to
+/// start a handshake.
 const HANDSHAKES_PER_SOURCE: usize = 8;
 
-/// A pause after the system refused a connection, for example for want of descriptors.
+/// The delay after `accept` fails, for example because there are no free file descriptors.
 const BREATHE: Duration = Duration::from_millis(100);
 
-/// Accepts until `stop`, and hands over connections whose handshake is done. They end at `kill`.
+/// Accepts connections until `stop` is canceled, and sends each to `ready` after its TLS handshake.
+/// Canceling `kill` closes the connections.
 pub(super) async fn accept(
     listener: Arc<TcpListener>,
     front: Arc<ServerTls>,
@@ -65,7 +68,7 @@ pub(super) async fn accept(
             }
         };
         let Some(place) = ConnectionLimit::enter(&limit, remote.ip()) else {
-            tracing::debug!("too many connections: {remote} is closed");
+            tracing::debug!("closing the connection from {remote}: too many connections");
             continue;
         };
         let acceptor = TlsAcceptor::from(front.present());
@@ -74,7 +77,7 @@ pub(super) async fn accept(
             let done = tokio::select! {
                 () = kill.cancelled() => return,
                 () = place.lost.cancelled() => {
-                    tracing::debug!("{remote} did not finish its handshake, and others needed its place");
+                    tracing::debug!("closing the connection from {remote}: its TLS handshake is unfinished and other clients need the slot");
                     return;
                 }
                 done = tokio::time::timeout(HANDSHAKE, handshake(acceptor, stream, remote)) => done,
@@ -82,13 +85,14 @@ pub(super) async fn accept(
             match done {
                 Ok(Ok((stream, peer))) => {
                     place.shake_hands();
-                    // Nobody takes it any more: the server stops, and so does this.
+                    // If the receiver is gone, the server is stopping and the connection is
+                    // dropped.
                     let _ = ready
                         .send(Ok(Connection::new(stream, peer, place, kill)))
                         .await;
                 }
-                Ok(Err(error)) => tracing::debug!("TLS handshake of {remote} refused: {error}"),
-                Err(_) => tracing::debug!("TLS handshake of {remote} took too long"),
+                Ok(Err(error)) => tracing::debug!("TLS handshake with {remote} failed: {error}"),
+                Err(_) => tracing::debug!("TLS handshake with {remote} timed out"),
             }
         });
     }
@@ -99,12 +103,12 @@ async fn handshake(
     stream: TcpStream,
     remote: SocketAddr,
 ) -> io::Result<(TlsStream<TcpStream>, Peer)> {
-    // Answers are small: waiting to fill a segment only delays them.
+    // Responses are small, so Nagle's algorithm would only delay them.
     stream.set_nodelay(true)?;
     let stream = acceptor.accept(stream).await?;
     let session = stream.get_ref().1;
     if session.alpn_protocol() != Some(b"h2") {
-        return Err(io::Error::other("the client does not speak HTTP/2"));
+        return Err(io::Error::other("the client does not support HTTP/2"));
     }
     let exporter = session
         .export_keying_material([0; EXPORTER_LENGTH], EXPORTER_LABEL, None)
@@ -119,7 +123,7 @@ async fn handshake(
     Ok((stream, Peer::new(remote, identity, exporter)))
 }
 
-/// An established connection.
+/// A client connection whose TLS handshake has finished.
 pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
     peer: Peer,
@@ -127,7 +131,8 @@ pub(super) struct Connection {
     _place: Place,
 }
 
-/// The longest between two looks at the clock, which may be set.
+/// The longest interval between checks for certificate expiry, because the wall clock can be
+/// changed.
 const CLOCK: Duration = Duration::from_secs(60);
 
 impl Connection {
@@ -142,9 +147,9 @@ impl Connection {
         let end = Box::pin(async move {
             tokio::select! {
                 () = kill.cancelled_owned() => "the server stopped",
-                () = unproved(watched) => "the other end did not prove itself in time",
-                () = ended(until) => "the client's certificate has ended",
-                () = lost.cancelled_owned() => "others needed its place",
+                () = unproved(watched) => "the client did not authenticate in time",
+                () = ended(until) => "the client's certificate has expired",
+                () = lost.cancelled_owned() => "the connection was closed to make room for other clients",
             }
         });
         Self {
@@ -155,11 +160,12 @@ impl Connection {
         }
     }
 
-    // Checked in writes too: a client that stops reading must not outstay its time.
+    // Fails once the connection must be closed. Writes check this too, so that a client that stops
+    // reading cannot keep the connection open.
     fn ended(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         match self.end.as_mut().poll(context) {
             Poll::Ready(why) => {
-                // A finished future is not polled again.
+                // A finished future must not be polled again, so replace it.
                 self.end = Box::pin(std::future::ready(why));
                 Err(io::Error::new(io::ErrorKind::ConnectionAborted, why))
             }
@@ -175,7 +181,7 @@ async fn unproved(peer: Peer) {
     }
 }
 
-/// Once that second is over, in Unix time.
+/// Completes after the Unix time `not_after`, in seconds, has passed.
 async fn ended(until: Option<i64>) {
     let Some(until) = until else {
         return std::future::pending().await;
@@ -229,14 +235,14 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// Who is inside. When all places are taken, whoever has most of them gives one to who has fewer: no host shuts another out, whatever it
-/// does with its connections.
+/// Limits the open connections. When all slots are taken, the source with the most connections
+/// loses one to a source with fewer, so that no host can lock out another.
 #[derive(Default)]
 struct ConnectionLimit(Mutex<Inside>);
 
 #[derive(Default)]
 struct Inside {
-    /// The longest first.
+    /// The open connections, oldest first.
     all: Vec<Held>,
     last: u64,
 }
@@ -248,11 +254,11 @@ struct Held {
     lost: CancellationToken,
 }
 
-/// A place inside, given back when dropped.
+/// One connection's slot in the limiter. It is released on drop.
 struct Place {
     limit: Arc<ConnectionLimit>,
     number: u64,
-    /// Cancelled when others need it.
+    /// Canceled when the slot is given to another client.
     lost: CancellationToken,
 }
 
@@ -270,7 +276,7 @@ impl ConnectionLimit {
             of: |_| true,
             per_source: PER_SOURCE,
             all: CONNECTIONS,
-            // It may be a snapshot on its way.
+            // Never evict a source's only connection, which may be transferring a snapshot.
             spared: 1,
         };
         let bounds = [handshakes, connections];
@@ -301,17 +307,18 @@ impl ConnectionLimit {
     }
 }
 
-/// How many there may be of some.
+/// The limits for one class of connections.
 struct Bound {
     of: fn(&Held) -> bool,
     per_source: usize,
     all: usize,
-    /// Who has no more of them keeps them.
+    /// A source with no more than this many connections is never evicted.
     spared: usize,
 }
 
 impl Bound {
-    /// Among the addresses of one source: a whole link shares its IPv6 /64, the operator and who is greedy alike.
+    /// Applies the per-source limit fairly among the addresses of one source. A whole link shares
+    /// an IPv6 /64, including both the operator and any greedy client.
     fn within_source(&self, all: &mut Vec<Held>, address: IpAddr) -> bool {
         let beside = |held: &Held| source(held.address) == source(address);
         let holder = |held: &Held| ((self.of)(held) && beside(held)).then_some(held.address);
@@ -323,8 +330,9 @@ impl Bound {
         self.makes_room(all, self.all, source(address), holder)
     }
 
-    /// Whether the newcomer gets one of so many places, for which the greediest holder may lose its oldest. `holder` says whose a
-    /// connection is, where it has one of these places.
+    /// Whether the newcomer gets one of `max_slots` slots. If all are taken, the holder with the
+    /// most may lose its oldest connection. `holder` returns the owner of a connection that uses
+    /// one of these slots.
     fn makes_room(
         &self,
         all: &mut Vec<Held>,
@@ -366,7 +374,8 @@ impl Drop for Place {
     }
 }
 
-/// What counts as one source: whoever has one IPv6 address usually has its whole /64.
+/// Returns the key by which a client is rate-limited: its IPv4 address, or its IPv6 /64, since one
+/// host usually controls a whole /64.
 pub(super) fn source(remote: IpAddr) -> IpAddr {
     match remote.to_canonical() {
         IpAddr::V6(address) => {

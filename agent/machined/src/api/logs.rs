@@ -1,4 +1,4 @@
-//! Logs of services and the kernel, as calls ask for them.
+//! Implements the `Logs` and `Dmesg` calls, which stream service and kernel logs from the journal.
 
 use futures_util::{Stream, StreamExt};
 use machine_config::{EtcdRunAs, MachineConfig, Scrubber};
@@ -7,7 +7,7 @@ use machine_node::ledger::Ledger;
 use machined_proto::v1;
 use tonic::Status;
 
-/// Lines as a request wants them.
+/// Streams the journal lines that the request selects.
 pub(super) fn logs(
     journal: &Journal,
     request: &v1::LogsRequest,
@@ -15,7 +15,7 @@ pub(super) fn logs(
     read(journal, &arguments(request)?)
 }
 
-/// The kernel's lines of this boot.
+/// Streams the kernel log of the current boot.
 pub(super) fn dmesg(
     journal: &Journal,
     follow: bool,
@@ -33,7 +33,8 @@ fn read(
     Ok(lines.map(|line| line.map(told).map_err(|e| status(&e))))
 }
 
-/// Knows the secrets of all configs that are kept, for logs may be older than the newest one; where that is not asked for, none.
+/// Returns a scrubber for the secrets of all stored configs, because logs may predate the newest
+/// config. If `redact` is false, the scrubber removes nothing.
 pub(super) fn scrubber(ledger: &Ledger, redact: bool) -> Scrubber {
     let kept = if redact { ledger.list() } else { Vec::new() };
     let entries = kept
@@ -47,7 +48,7 @@ pub(super) fn scrubber(ledger: &Ledger, redact: bool) -> Scrubber {
     )
 }
 
-/// Lines without the secrets that the scrubber knows.
+/// Removes the scrubber's secrets from each log line.
 pub(super) fn scrubbed(
     lines: impl Stream<Item = Result<v1::LogLine, Status>> + Send,
     scrubber: Scrubber,
@@ -82,13 +83,13 @@ fn arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status> {
     }
     if request.boot > 0 {
         return Err(Status::invalid_argument(
-            "boot counts back from 0, this boot: -1, -2, …",
+            "boot must be 0 for the current boot, or -1, -2, … for earlier boots",
         ));
     }
     arguments.push(format!("--boot={}", request.boot));
     if request.since_ms != 0 {
         let since_ms = u64::try_from(request.since_ms)
-            .map_err(|_| Status::invalid_argument("since_ms is before the epoch"))?;
+            .map_err(|_| Status::invalid_argument("since_ms must not be before the Unix epoch"))?;
         arguments.push(format!(
             "--since=@{}.{:03}",
             since_ms / 1000,
@@ -100,7 +101,7 @@ fn arguments(request: &v1::LogsRequest) -> Result<Vec<String>, Status> {
 }
 
 fn ending(follow: bool, tail: u32) -> impl Iterator<Item = String> {
-    // Following alone would begin with the last ten lines.
+    // With `--follow` alone, journalctl would start at the last ten lines.
     let lines = match tail {
         0 if follow => Some("--lines=all".to_owned()),
         0 => None,
@@ -111,7 +112,8 @@ fn ending(follow: bool, tail: u32) -> impl Iterator<Item = String> {
         .chain(follow.then(|| "--follow".to_owned()))
 }
 
-/// Where the log is of what runs as a pod here, and not as a unit.
+/// Returns a hint on how to read the logs if `unit` names a component that runs as a pod on this
+/// machine.
 pub(super) fn is_pod(config: &MachineConfig, unit: &str) -> Option<String> {
     let name = unit.strip_suffix(".service")?;
     let control_plane = config.role().is_control_plane();
@@ -132,17 +134,17 @@ pub(super) fn is_pod(config: &MachineConfig, unit: &str) -> Option<String> {
     };
     pod.then(|| {
         format!(
-            "{name} is a pod: kubectl logs -n kube-system {which}; if it ends again and again, \
-             machinectl status quotes its last lines"
+            "{name} runs as a pod: use kubectl logs -n kube-system {which}; if it keeps crashing, machinectl status shows its last log lines"
         )
     })
 }
 
-/// A unit's full name. Patterns and anything else that is not a plain name are refused.
+/// Validates a systemd unit name and appends `.service` if it has no suffix. Rejects patterns and
+/// anything else that is not a plain name.
 pub(super) fn unit(name: &str) -> Result<String, Status> {
     let plain = |c: char| c.is_ascii_alphanumeric() || ":_.@-\\".contains(c);
     if name.is_empty() || name.len() > 255 || !name.chars().all(plain) || name.starts_with('-') {
-        return Err(Status::invalid_argument("that is no unit's name"));
+        return Err(Status::invalid_argument("invalid systemd unit name"));
     }
     Ok(if name.contains('.') {
         name.to_owned()

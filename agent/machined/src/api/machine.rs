@@ -1,4 +1,4 @@
-//! The machine service: each call in a few lines, work elsewhere.
+//! The gRPC `MachineService`. Each handler is a few lines long and delegates to another module.
 
 mod issue;
 mod member;
@@ -37,7 +37,7 @@ struct Machine {
     parts: Parts,
     streams: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
-    /// One release at a time is put beside the system that runs.
+    /// Ensures that only one release is staged at a time.
     upgrades: Arc<tokio::sync::Mutex<()>>,
     signed: Arc<Budgets>,
     shown: Arc<Shown>,
@@ -135,7 +135,7 @@ impl MachineService for Machine {
         let request = request.into_inner();
         if request.generation == 0 {
             return Err(Status::invalid_argument(
-                "generation is needed: the one to go back to",
+                "generation is required: specify the config generation to roll back to",
             ));
         }
         complete(async move {
@@ -220,7 +220,7 @@ impl MachineService for Machine {
         let peer = peer_of(&request)?;
         let request = request.get_ref();
         authz::check_raw(&peer, request.raw)?;
-        // Who collects them all takes an empty one for an answer.
+        // A client that collects all logs accepts an empty log, so skip the check for it.
         if !request.unit.is_empty() && !request.redact {
             self.has_log(&logs::unit(&request.unit)?).await?;
         }
@@ -289,7 +289,7 @@ impl MachineService for Machine {
         &self,
         request: Request<v1::EtcdSnapshotRequest>,
     ) -> RpcResult<Self::EtcdSnapshotStream> {
-        // It is read by who may read every Secret: that is written down.
+        // A snapshot exposes every Secret, so the download is audited.
         let record = Record::new(&peer_of(&request)?, "EtcdSnapshot");
         let asked = async {
             self.own_etcd()?;
@@ -304,7 +304,7 @@ impl MachineService for Machine {
         &self,
         _: Request<v1::EtcdBackupsRequest>,
     ) -> RpcResult<v1::EtcdBackupsResponse> {
-        // Also where etcd is elsewhere by now: what is kept is kept.
+        // Stored backups remain available even if etcd no longer runs on this machine.
         let backups = etcd::backups(&*self.parts.control).await?;
         Ok(Response::new(backups))
     }
@@ -315,7 +315,7 @@ impl MachineService for Machine {
     ) -> RpcResult<Self::EtcdBackupStream> {
         let record = Record::new(&peer_of(&request)?, "EtcdBackup");
         let name = request.into_inner().name;
-        // A client may send any bytes, and they are written down.
+        // The name goes into the audit log, and a client may send arbitrary bytes.
         let known = machine_plan::backup::is_name(&name);
         let record = record.object(if known { name.as_str() } else { "no name" });
         let result = etcd::backup(&*self.parts.control, name).await;

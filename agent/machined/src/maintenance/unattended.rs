@@ -1,5 +1,8 @@
-//! What a machine does on a medium without being told: it goes to its disk if it has one, which a medium made for that renews
-//! first; and else it installs itself if the medium has its document.
+//! Unattended actions of a machine that has booted from an installer image.
+//!
+//! If a disk already has an installation, the machine reboots into it, after reinstalling the OS if
+//! the image was built for that. Otherwise the machine installs itself once a config source has its
+//! config.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,16 +21,18 @@ use machine_plan::renewal;
 use crate::api;
 use crate::status::Board;
 
-/// Whoever wants to install an installed machine anew has this long to begin.
+/// The delay before rebooting into an existing installation, during which an operator can start a
+/// fresh install.
 const GRACE: Duration = Duration::from_secs(60);
 
-/// Between two looks at the disks: RAID adapters show theirs late.
+/// How often the disks are listed. Disks behind RAID adapters appear late.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// For so long after the start a disk may still show, on which the machine is installed already.
+/// The minimum uptime before an install, because a disk with an existing installation may still
+/// appear until then.
 const LATE: Duration = Duration::from_secs(45);
 
-/// Runs until the machine goes down, or only a person can help.
+/// Runs the unattended install until the machine reboots or needs an operator.
 pub async fn run(installer: Arc<Installer>, operators: Medium, anchored: bool, board: Arc<Board>) {
     let mut seen = None;
     loop {
@@ -35,8 +40,8 @@ pub async fn run(installer: Arc<Installer>, operators: Medium, anchored: bool, b
             Ok(Next::Look) => LOOK,
             Ok(Next::Nothing) => return,
             Err(error) => {
-                let why = format!("{error:#}; tried again in {} s", sources::RETRY.as_secs());
-                boot::console(&format!("machined: install: {why}"));
+                let why = format!("{error:#}; retrying in {} s", sources::RETRY.as_secs());
+                boot::console(&format!("machined: unattended install failed: {why}"));
                 board.emit("install", "medium", why);
                 sources::RETRY
             }
@@ -50,7 +55,8 @@ enum Next {
     Nothing,
 }
 
-/// `seen` are the disks of the look before: which of them is meant is decided when no more come.
+/// Makes one attempt. `previous_disks` is the list from the last attempt: the install disk is
+/// chosen only when no more disks appear.
 async fn once(
     installer: &Arc<Installer>,
     operators: &Medium,
@@ -77,7 +83,8 @@ async fn once(
     }
     if let Some(disk) = disks.iter().find(|disk| disk.holds == Holds::Damaged) {
         anyhow::bail!(
-            "{disk}\na medium of machinectl media --renew mends it and keeps its data; machinectl install with its serial overwrites it"
+            "{disk}\nto repair the disk and keep its data, boot an image built with machinectl \
+             media --renew; to overwrite it, run machinectl install with its serial"
         );
     }
     if seen.as_ref() != Some(&disks) {
@@ -98,7 +105,7 @@ async fn once(
     let ended = progress
         .wait_for(|now| matches!(now, Progress::Failed(_) | Progress::Done(_)))
         .await
-        .context("the install is gone")?;
+        .context("the install task ended without a result")?;
     match &*ended {
         Progress::Failed(why) => Err(anyhow::anyhow!("{why}")),
         _ => Ok(Next::Nothing),
@@ -109,12 +116,12 @@ fn under_way(progress: &Progress) -> bool {
     matches!(progress, Progress::Doing { .. } | Progress::Done(_))
 }
 
-/// The medium was left in the machine, or comes first over the network.
+/// Reboots into the installed disk after the grace period. This is needed if the installer image
+/// was left in the machine, or network boot comes first.
 async fn go_to(installer: &Installer, disk: &Disk) -> anyhow::Result<Next> {
     let seconds = GRACE.as_secs();
     boot::console(&format!(
-        "machined: this machine is installed on {disk}\n\
-         machined: it restarts from there in {seconds} s, unless machinectl install comes before"
+        "machined: this machine is already installed on {disk}\nmachined: rebooting from that disk in {seconds} s, unless machinectl install is run first"
     ));
     let mut progress = installer.progress();
     let other = progress.wait_for(under_way);
@@ -125,25 +132,24 @@ async fn go_to(installer: &Installer, disk: &Disk) -> anyhow::Result<Next> {
         return Ok(Next::Nothing);
     }
     boot::console(
-        "machined: the firmware starts this medium, though it was told to start the disk: take it out, \
-         or have the disk come first in the firmware's menu",
+        "machined: the firmware keeps booting the installer image instead of the disk: remove the image, or put the disk first in the firmware's boot order",
     );
     Ok(Next::Nothing)
 }
 
-/// Whoever writes the config wants to know what to write.
+/// Prints the disks and hardware identifiers on the console, for the person who writes the config.
 fn list(disks: &[Disk], operators: &Medium) {
     let mut lines: Vec<String> = disks
         .iter()
         .map(|disk| format!("machined: disk {disk}"))
         .collect();
     if lines.is_empty() {
-        lines.push("machined: this machine has no disk that a driver knows".to_owned());
+        lines.push("machined: no disk with a supported driver was found on this machine".to_owned());
     }
     let names = medium::names();
     if !operators.machines.is_empty() && matches!(operators.document(&names), Ok(None)) {
         lines.push(format!(
-            "machined: the medium has no document for this machine, which is {}",
+            "machined: the installer image has no config for this machine, whose identifiers are {}",
             names.join(", ")
         ));
     }

@@ -1,5 +1,5 @@
-//! Leaves: keys made here, certificates signed by the authorities this machine
-//! holds.
+//! Inspects and issues this machine's leaf certificates. Keys are generated locally and signed with
+//! the CAs that this machine holds.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,12 +17,13 @@ use serde_json::Value;
 use crate::durable;
 use crate::{NodeError, files};
 
-/// What earlier looks found of leaves that have not changed since: checking
-/// signatures and keys is most of what a look at a settled machine costs.
+/// Caches the inspection result of each leaf certificate until its files change. Checking
+/// signatures and keys is otherwise the main cost of a reconcile pass on a settled machine.
 #[derive(Default)]
 pub struct LeafCache(Mutex<BTreeMap<&'static str, (String, LeafSeen)>>);
 
-/// Every leaf's certificate and key as they are on disk.
+/// Reads and inspects each leaf certificate and its key on disk. Returns the results by certificate
+/// name.
 pub fn look(
     leaves: &[Leaf],
     bundle: &Bundle,
@@ -82,7 +83,7 @@ impl LeafCache {
     }
 }
 
-// Each part's own digest, so that no two lists of parts have one text.
+// Hash each part separately, so that two different lists cannot concatenate to the same text.
 fn digest_of(parts: &[&str]) -> String {
     let each: Vec<_> = parts.iter().map(|part| digest(part.as_bytes())).collect();
     digest(each.join(" ").as_bytes())
@@ -97,15 +98,15 @@ fn read_pair(certificate: &str, key: &str) -> ReadPair {
 
 fn read_kubeconfig(path: &str) -> ReadPair {
     let text = Secret::new(std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"))?);
-    let config = yaml::read_one(text.expose()).map_err(|_| format!("{path}: not YAML"))?;
+    let config = yaml::read_one(text.expose()).map_err(|_| format!("{path} is not valid YAML"))?;
     let field = |pointer: &str| {
         let value = config.pointer(pointer).and_then(Value::as_str);
-        value.ok_or_else(|| format!("{path}: no {pointer}"))
+        value.ok_or_else(|| format!("kubeconfig {path} has no field {pointer}"))
     };
     let decode = |pointer: &str| {
         let bytes = data_encoding::BASE64.decode(field(pointer)?.as_bytes());
         let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        text.ok_or_else(|| format!("{path}: {pointer} is not base64 of text"))
+        text.ok_or_else(|| format!("kubeconfig {path}: field {pointer} is not base64-encoded text"))
     };
     let certificate = decode("/users/0/user/client-certificate-data")?;
     let key = Secret::new(decode("/users/0/user/client-key-data")?);
@@ -116,7 +117,7 @@ fn read_kubeconfig(path: &str) -> ReadPair {
     ))
 }
 
-/// Makes a key and a certificate and puts them in place.
+/// Generates a key, issues a leaf certificate for it, and writes both to disk.
 pub fn issue(leaf: &Leaf, bundle: &Bundle, now: SystemTime) -> Result<(), NodeError> {
     let fail = |why: String| NodeError::Leaf {
         leaf: leaf.name.to_owned(),
@@ -125,14 +126,14 @@ pub fn issue(leaf: &Leaf, bundle: &Bundle, now: SystemTime) -> Result<(), NodeEr
     let secrets = bundle
         .secrets
         .as_ref()
-        .ok_or_else(|| fail("this machine has no secrets".into()))?;
+        .ok_or_else(|| fail("this machine's config has no cluster secrets".into()))?;
     let authority = authority(secrets, leaf.authority).map_err(fail)?;
     let issued = authority
         .issue(&leaf.request, now)
         .map_err(|e| fail(e.to_string()))?;
     let written = match &leaf.place {
-        // The key first: after a cut between the two, key and certificate do not
-        // match, which the next look sees and mends.
+        // Write the key first. After a power failure between the two writes, the key and
+        // certificate do not match, and the next reconcile pass reissues them.
         Place::Pair { certificate, key } => put(key, issued.key.expose(), 0o600)
             .and_then(|()| put(certificate, &issued.certificate_pem, 0o644)),
         Place::Kubeconfig {
@@ -141,7 +142,7 @@ pub fn issue(leaf: &Leaf, bundle: &Bundle, now: SystemTime) -> Result<(), NodeEr
             user,
             cluster,
         } => {
-            // Of the authority that has just signed it.
+            // Embed the certificate of the CA that has just signed the leaf certificate.
             let ca = authority_certificate(secrets, leaf.authority).unwrap_or_default();
             let text = render::kubeconfig(
                 cluster,
@@ -159,19 +160,20 @@ pub fn issue(leaf: &Leaf, bundle: &Bundle, now: SystemTime) -> Result<(), NodeEr
 
 fn put(path: &str, text: &str, mode: u32) -> std::io::Result<()> {
     let path = Path::new(path);
-    // Directories of certificates are readable: pods mount them.
+    // Certificate directories are world-readable because pods mount them.
     files::make_parent(path, 0o644)?;
     durable::replace(path, text.as_bytes(), mode)
 }
 
-/// The authority with its key, where this machine holds it.
+/// Loads the CA of the given kind for signing. Fails if this machine does not hold the CA's private
+/// key.
 pub fn authority(secrets: &ClusterSecrets, kind: AuthorityKind) -> Result<Authority, String> {
     let pair = secrets.ca(kind);
-    let pair = pair.ok_or_else(|| format!("no {kind:?} authority in the secrets"))?;
+    let pair = pair.ok_or_else(|| format!("the cluster secrets contain no {kind:?} CA"))?;
     let key = pair
         .key
         .as_ref()
-        .ok_or_else(|| format!("this machine does not hold the {kind:?} authority's key"))?;
+        .ok_or_else(|| format!("this machine does not have the private key of the {kind:?} CA"))?;
     Authority::from_pem(kind, &pair.certificate, key).map_err(|e| e.to_string())
 }
 

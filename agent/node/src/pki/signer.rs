@@ -1,4 +1,4 @@
-//! Asking the cluster's control plane for a signature, over its machine API.
+//! Requests a signed certificate from a control plane machine through its machine API.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,19 +17,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-/// The longest that connecting may take, and one call: generous, since a control
-/// plane may be starting on an emulated machine.
+/// Timeout for connecting and for each call. It is long because the control plane may be starting
+/// on an emulated machine.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A connection to a control plane machine.
+/// A mutual TLS connection to another machine's API.
 pub struct Link {
-    /// Its address, for messages.
+    /// The remote `host:port`, used in messages.
     pub at: String,
     pub(crate) channel: Channel,
 }
 
-/// Connects to a machine API: at the cluster's endpoint, whichever control plane
-/// machine that leads to holds the authority's key.
+/// Connects to the machine API at a host and port. The cluster endpoint works as the host, because
+/// every control plane machine holds the CA key.
 pub async fn connect(
     at: (&str, u16),
     secrets: &ClusterSecrets,
@@ -38,7 +38,8 @@ pub async fn connect(
     connect_to(at.0, at.0, at.1, secrets, own).await
 }
 
-/// The same where the machine has to show this name.
+/// Connects to the machine API at `host` and `port`, and requires the server certificate to be
+/// valid for `name`.
 pub(crate) async fn connect_to(
     name: &str,
     host: &str,
@@ -57,11 +58,11 @@ pub(crate) async fn connect_to(
         .await
         .with_context(|| {
             format!(
-                "connect to {at}: no answer within {} s",
+                "cannot connect to {at}: no response within {} s",
                 SIGNING_TIMEOUT.as_secs()
             )
         })?
-        .with_context(|| format!("connect to {at}"))?;
+        .with_context(|| format!("cannot connect to {at}"))?;
     let once = Mutex::new(Some(TokioIo::new(stream)));
     let connector = tower::service_fn(move |_: http::Uri| {
         let stream = once.lock().ok().and_then(|mut once| once.take());
@@ -71,17 +72,18 @@ pub(crate) async fn connect_to(
         .timeout(SIGNING_TIMEOUT)
         .connect_with_connector(connector)
         .await
-        .with_context(|| format!("speak HTTP/2 with {at}"))?;
+        .with_context(|| format!("HTTP/2 handshake with {at} failed"))?;
     Ok(Link { at, channel })
 }
 
-/// Whether an answer was that it is too early.
+/// Whether the call failed with gRPC status `Unavailable`, which means that the server is not ready
+/// yet.
 pub fn too_early(error: &anyhow::Error) -> bool {
     let status = error.downcast_ref::<tonic::Status>();
     status.is_some_and(|status| status.code() == tonic::Code::Unavailable)
 }
 
-/// Makes a key and has it signed.
+/// Generates a key and has the connected control plane machine issue a certificate for it.
 pub async fn sign(
     link: &Link,
     name: &str,

@@ -1,4 +1,4 @@
-//! A machine that was started from a medium gets onto its disk.
+//! Installs the OS to disk on a machine that has booted from an installer image.
 
 mod boot_entry;
 mod fat;
@@ -27,37 +27,38 @@ use crate::upgrade::kernel_arguments;
 
 use write::InstallSource;
 
-/// What makes partitions for etcd and the state, on every disk of ours.
+/// The `systemd-repart` definitions that create the etcd and state partitions on every system disk.
 const DEFINITIONS: &str = "/usr/lib/repart.d";
 
-/// For whoever watches to hear that it is done.
+/// Delay before the reboot, so that clients that watch the install receive its result.
 const LAST_WORD: Duration = Duration::from_secs(2);
 
-/// How much of the work is done when all is copied, in per cent.
+/// The progress, in percent, that is reported once the image has been copied.
 const COPIED: u64 = 85;
 
-/// How far an install is.
+/// The state of an install to disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Progress {
-    /// There is none.
+    /// No install has started.
     #[default]
     None,
-    /// It is under way, on this disk.
+    /// An install is running.
     Doing {
-        /// Its device.
+        /// The device path of the target disk.
         device: String,
-        /// What is done now.
+        /// The name of the current step.
         step: &'static str,
-        /// Of the whole.
+        /// Overall progress, in percent.
         percent: u32,
     },
-    /// It has come to nothing.
+    /// The install failed with this error message.
     Failed(String),
-    /// The machine restarts from its disk, of which there may be something to say.
+    /// The install succeeded and the machine is about to reboot. Holds the disk latency report,
+    /// which may be empty.
     Done(String),
 }
 
-/// Installs this machine, once at a time.
+/// Installs the OS to a disk. Only one install runs at a time.
 pub struct Installer {
     source: InstallSource,
     heard: Tell,
@@ -65,7 +66,7 @@ pub struct Installer {
 }
 
 impl Installer {
-    /// With what the medium has.
+    /// Creates an installer that copies the files in `source` from the installer image.
     pub fn new(source: InstallSource, heard: Tell) -> Arc<Self> {
         Arc::new(Self {
             source,
@@ -74,12 +75,13 @@ impl Installer {
         })
     }
 
-    /// How far it is, now and later.
+    /// Returns a receiver for the current install progress and its updates.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
-    /// Restarts the machine from a disk that it is installed on. Not if that was in vain before.
+    /// Reboots into a disk that already has an installation. Returns `false` without rebooting if
+    /// repeated attempts to boot that disk have failed or there are no EFI variables.
     pub async fn go_to(&self, disk: &Disk) -> anyhow::Result<bool> {
         let told = boot_entry::send_to(disk).await?;
         if told {
@@ -88,8 +90,8 @@ impl Installer {
         Ok(told)
     }
 
-    /// Begins, unless one is under way already: then that one goes on. Whoever watches [`Installer::progress`] hears
-    /// how it ends.
+    /// Starts an install in the background, unless one is already running. [`Installer::progress`]
+    /// reports the result.
     pub fn begin(self: &Arc<Self>, disk: &Disk, accepted: Acceptance) {
         let device = disk.path.clone();
         if !self.claim(&device) {
@@ -103,7 +105,7 @@ impl Installer {
                 Ok(speed) => {
                     this.tell(
                         &name,
-                        &format!("is installed on {device}, and restarts from there"),
+                        &format!("is installed on {device} and will reboot from that disk"),
                     );
                     let speed = speed.unwrap_or_default();
                     if !speed.is_empty() {
@@ -115,14 +117,14 @@ impl Installer {
                 }
                 Err(error) => {
                     let why = format!("{error:#}");
-                    this.tell(&name, &format!("was not installed on {device}: {why}"));
+                    this.tell(&name, &format!("could not be installed on {device}: {why}"));
                     this.progress.send_replace(Progress::Failed(why));
                 }
             }
         });
     }
 
-    /// Whether nothing else is under way; then this is.
+    /// Marks an install as running. Returns `false` if another install is running or has succeeded.
     fn claim(&self, device: &str) -> bool {
         self.progress.send_if_modified(|progress| {
             let free = !matches!(progress, Progress::Doing { .. } | Progress::Done(_));
@@ -167,9 +169,11 @@ impl Installer {
         Ok(speed)
     }
 
-    /// Tells the boot loader of kernel arguments, and the firmware of the disk.
+    /// Writes the kernel arguments for the boot loader, and puts the disk first in the firmware's
+    /// boot order.
     async fn start_from(&self, disk: &Path, arguments: &[String]) {
-        // Good from the first boot on, and written down again then, if it cannot be now.
+        // These arguments need no trial boot. If writing them fails now, the agent writes them
+        // again after the first boot.
         let told = async {
             let loader = disks::partition(disk, "esp").await?;
             write::forget(&loader)?;
@@ -178,12 +182,12 @@ impl Installer {
         if let Err(error) = told.await {
             self.tell(
                 "the machine",
-                &format!("starts without its kernel arguments at first: {error:#}"),
+                &format!("will boot without its configured kernel arguments the first time: {error:#}"),
             );
         }
         if let Err(error) = boot_entry::prefer(disk).await {
             let why = format!(
-                "the firmware was not told to start {} first: {error:#}",
+                "cannot put {} first in the firmware's boot order: {error:#}",
                 disk.display()
             );
             self.tell("the machine", &why);
@@ -203,17 +207,17 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.context("the work has not ended")?
+    done.context("the install task panicked or was canceled")?
 }
 
 async fn restart(heard: &Tell) {
     if let Err(error) = Systemd::default().reboot().await {
-        boot::console(&format!("machined: turn this machine off and on: {error}"));
+        boot::console(&format!("machined: cannot reboot; power-cycle this machine: {error}"));
         heard("restart", error.to_string());
     }
 }
 
-/// Which disk a config means.
+/// Returns the disk that a config's disk selector matches.
 pub fn choose<'a>(disks: &'a [Disk], wish: &DiskSelector) -> Result<&'a Disk, Refusal> {
     plan::choose(disks, &disks::followed(wish))
 }

@@ -1,5 +1,8 @@
-//! A reset. Right before the restart, what is to be wiped is written to the boot loader's partition, and the state partition gets another
-//! name. By that name the initrd has the next start wipe it before anything is mounted; it gets its own back last.
+//! Resets a machine by wiping its disks in the next boot.
+//!
+//! Just before the reboot, the list of disks to wipe is written to the EFI system partition and the
+//! state partition is renamed. The initrd sees that name and has the partition wiped before
+//! anything is mounted. The original name is restored last.
 
 pub mod node;
 pub mod not_wiped;
@@ -19,32 +22,36 @@ use crate::storage::disks::table::{self, Entry};
 use crate::upgrade::boot_loader::esp::{self, Esp};
 use crate::{durable, files};
 
-/// The state partition of the disk that this system runs from, by either name (image/initrd/init).
+/// The state partition of the running system's disk, under either of its partition names
+/// (image/initrd/init).
 const OWN: &str = "/dev/machined/state";
 
 /// udev's link to any device with the label of a NoCloud seed.
 const SEED: &str = "/dev/machined/seed";
 
-/// Its name, and that while it is to be wiped.
+/// The normal GPT name of the state partition.
 const STATE: &str = "state";
+/// The GPT name of the state partition while a wipe is pending.
 const DOOMED: &str = "state-reset";
 
-/// What the agent has ordered, for [`run`].
+/// The file in which the agent passes the wipe request to [`run`].
 const ORDER: &str = "/run/machined/reset-order";
 
-/// The same on the boot loader's partition. Without the name it says nothing.
+/// The copy of the wipe request on the EFI system partition. It has no effect unless the state
+/// partition has been renamed.
 const RECORD: &str = "reset.json";
 
-/// Bytes that it needs there at most.
+/// The free space, in bytes, that the record needs on the EFI system partition.
 const ROOM: u64 = 256 << 10;
 
-/// Has the rights to look at that partition.
+/// The privileged unit that checks the EFI system partition.
 const CHECKS: &str = "machined-reset@check.service";
 
-/// This machine's disks; none where they cannot be listed, which prevents only that further ones are wiped.
+/// Collects the disk information needed to plan a reset. If the disks cannot be listed, the list is
+/// empty, which only prevents wiping additional disks.
 pub async fn storage(config: &MachineConfig, systemd: &Systemd) -> Storage {
     let unfit = systemd.start(CHECKS).await.err().map(|_| {
-        format!("the boot partition cannot record a reset: machinectl logs {CHECKS} says why")
+        format!("cannot record a reset on the boot partition; for the cause, run: machinectl logs {CHECKS}")
     });
     let listed = disks::known_and_pod_volumes()
         .await
@@ -67,7 +74,7 @@ pub async fn storage(config: &MachineConfig, systemd: &Systemd) -> Storage {
     }
 }
 
-/// Keeps an order, for [`run`] to carry out.
+/// Stores a wipe request for [`run`] to carry out.
 pub(crate) fn order(wipe: &Wipe) -> anyhow::Result<()> {
     Ok(files::set_note(
         Path::new(ORDER),
@@ -94,10 +101,10 @@ pub async fn run(step: ResetStep) -> anyhow::Result<()> {
     match step {
         ResetStep::Check => check(&disk).await,
         ResetStep::Start => {
-            let order = std::fs::read(ORDER).with_context(|| format!("read {ORDER}"))?;
+            let order = std::fs::read(ORDER).with_context(|| format!("cannot read {ORDER}"))?;
             let esp = Esp::mount(Path::new(esp::OWN)).await?;
             durable::replace(&esp.path().join(RECORD), &order, 0o600)
-                .context("write to the boot loader's partition what is to be wiped")?;
+                .context("cannot write the wipe request to the boot partition")?;
             drop(esp);
             call_state(&disk, DOOMED).await
         }
@@ -106,11 +113,12 @@ pub async fn run(step: ResetStep) -> anyhow::Result<()> {
     }
 }
 
-/// What `start` needs. It comes after the member has left etcd, too late for a refusal.
+/// Checks the preconditions of `Start` in advance. `Start` runs after the machine has left etcd,
+/// which is too late to refuse the reset.
 async fn check(disk: &Path) -> anyhow::Result<()> {
     state(disk).await?;
     let esp = Esp::mount(Path::new(esp::OWN)).await?;
-    let room = statvfs(esp.path()).context("look at the boot partition")?;
+    let room = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
     ensure!(
         !room.f_flag.contains(StatVfsMountFlags::RDONLY),
         "the boot partition is read-only"

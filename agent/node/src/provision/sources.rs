@@ -1,4 +1,5 @@
-//! Where a machine without a config looks for its first one, before somebody brings it: the first that has one wins.
+//! Finds the first config of an unconfigured machine in the installer image, a systemd credential,
+//! a NoCloud seed or a URL. The first source that has a config is used.
 
 pub mod fetch;
 mod seed;
@@ -12,21 +13,23 @@ use machine_pki::Secret;
 
 use crate::provision::install::medium;
 
-/// Between two tries of what has failed.
+/// The delay before a failed config source is tried again.
 pub const RETRY: Duration = Duration::from_secs(60);
 
-/// A document, and where it is from.
+/// A config found at boot, and the source that provided it.
 #[derive(Debug)]
 pub struct Found {
-    /// The stream.
+    /// The config's YAML text.
     pub text: Secret,
-    /// In words that the ledger keeps.
+    /// The name of the source, as recorded in the ledger.
     pub by: &'static str,
 }
 
-/// Asks each source in its order. One that should have a config and cannot give it is an error: a later one may be
-/// another machine's. `anchored`: whoever may configure this machine was given to it before boot, and a stick that somebody plugs in is
-/// not asked.
+/// Returns the config from the first source that has one.
+///
+/// A source that should have a config but cannot provide it is an error, because a later source may
+/// hold another machine's config. If `has_enrolment` is set, access to this machine was fixed
+/// before boot, so a NoCloud seed that someone plugs in is ignored.
 pub async fn first(medium: &Medium, anchored: bool) -> anyhow::Result<Option<Found>> {
     let of_medium = medium
         .document(&medium::names())
@@ -45,7 +48,8 @@ pub async fn first(medium: &Medium, anchored: bool) -> anyhow::Result<Option<Fou
         Ok(None) => (None, None),
         Err(error) => (Some(Err(error)), None),
     };
-    // Also with an enrolment bundle: an address grants no access, just as one from DHCP does not.
+    // Apply the seed's network even with an enrolment bundle: like a DHCP lease, an address grants
+    // no access.
     seed_network::update(network_config).await;
     if !anchored && let Some(text) = user_data {
         let by = "NoCloud seed";
@@ -64,14 +68,15 @@ pub async fn first(medium: &Medium, anchored: bool) -> anyhow::Result<Option<Fou
     Ok(Some(Found { text, by }))
 }
 
-/// What systemd was given for this unit, and what to call it.
+/// Reads a systemd credential of this unit. Returns its text and a description for messages, or
+/// `None` if it is not set.
 pub fn credential(name: &str) -> anyhow::Result<Option<(Secret, String)>> {
     use anyhow::Context;
     let Some(directory) = std::env::var_os("CREDENTIALS_DIRECTORY") else {
         return Ok(None);
     };
     let path = Path::new(&directory).join(name);
-    let whose = format!("the credential {name}");
+    let whose = format!("systemd credential {name}");
     match std::fs::read(&path) {
         Ok(bytes) => {
             let text = decode(bytes)

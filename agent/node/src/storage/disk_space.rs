@@ -1,14 +1,15 @@
-//! How full the file systems are whose fullness stops a node.
+//! Reports the free space of the file systems that stop a node when they fill up.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use machine_plan::observed::{Probe, Room};
 
-/// The state partition, etcd's if it has its own, and the two file systems in memory that pods are most likely to fill.
+/// The mount points to check: the state partition, the etcd partition if there is one, and the two
+/// in-memory file systems that pods are most likely to fill.
 const PLACES: [&str; 4] = ["/var", "/var/lib/etcd", "/", "/etc"];
 
-/// By mount point; a place on the same file system as one before is left out.
+/// Returns the size and free space by mount point. Each file system is listed only once.
 pub fn look() -> BTreeMap<String, Probe<Room>> {
     let (mut seen, mut found) = (Vec::new(), BTreeMap::new());
     for place in PLACES {

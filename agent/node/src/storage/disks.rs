@@ -1,4 +1,4 @@
-//! The machine's disks, as `lsblk` lists them.
+//! Lists the machine's disks with `lsblk` and classifies their contents.
 
 pub(crate) mod content;
 mod partition;
@@ -20,20 +20,21 @@ pub use partition::partition;
 
 const LIST: Duration = Duration::from_secs(30);
 
-// With its names it lists partitions below their disks, without them beside.
+// `lsblk` nests partitions under their disks only if the NAME column is requested.
 const COLUMNS: &str =
     "NAME,KNAME,PATH,TYPE,SIZE,MODEL,SERIAL,WWN,TRAN,RO,FSTYPE,LABEL,PARTLABEL,MOUNTPOINTS";
 
-/// What the ISO file system of a medium is called (image/media.sh).
+/// The label of the installer image's ISO file system (image/media.sh).
 const MEDIUM: &str = "MACHINED";
 
-/// Devices that are no hardware.
+/// Name prefixes of virtual block devices.
 const MADE: [&str; 5] = ["drbd", "nbd", "rbd", "ublk", "zram"];
 
-/// By what a disk hangs on that only a running system reaches: pods' volumes, and nothing that a machine starts from.
+/// Network transports. Only a running system can reach such disks, so they are pod volumes and
+/// never boot disks.
 const REMOTE: [&str; 3] = ["iscsi", "rdma", "tcp"];
 
-/// How much of a disk's content is told.
+/// The maximum number of file systems named in the description of a disk's contents.
 const TOLD: usize = 4;
 
 #[derive(Deserialize)]
@@ -63,9 +64,10 @@ struct Device {
     children: Vec<Device>,
 }
 
-/// All disks, whatever is on them.
+/// Lists all disks, and probes the devices that appear empty for data.
 pub async fn list() -> anyhow::Result<Vec<Disk>> {
-    // Before udev has looked, a partition has no name. Without udev `lsblk` looks itself.
+    // A partition has no name until udev has processed it. If udev is not running, `lsblk` probes
+    // the devices itself.
     if let Err(error) = programs::run("udevadm", &["settle"], "", LIST).await {
         tracing::debug!("cannot wait for udev: {error:#}");
     }
@@ -74,12 +76,13 @@ pub async fn list() -> anyhow::Result<Vec<Disk>> {
     Ok(once_each(devices.into_iter().map(disk).collect()))
 }
 
-/// Returns the disks, and the devices of those that pods use as CSI volumes.
+/// Returns the disks, and the device paths of the disks that pods use as CSI volumes.
 ///
-/// This relies on udev's data, for an agent that may open no disk: a disk that seems empty may not be.
+/// This uses only udev's data because the agent may not open disks, so a disk that appears empty
+/// may contain data.
 pub async fn known_and_pod_volumes() -> anyhow::Result<(Vec<Disk>, Vec<String>)> {
     let devices = devices().await?;
-    let mounts = std::fs::read("/proc/self/mountinfo").context("read the mount table")?;
+    let mounts = std::fs::read("/proc/self/mountinfo").context("cannot read the mount table")?;
     let pod_volumes = pod_volumes::among(&devices, &String::from_utf8_lossy(&mounts));
     Ok((
         once_each(devices.into_iter().map(disk).collect()),
@@ -112,14 +115,14 @@ fn nvme_fabric(disk_in_sysfs: &Path) -> Option<String> {
 }
 
 fn read(text: &str) -> anyhow::Result<Vec<Device>> {
-    let listed: Listed = serde_json::from_str(text).context("read lsblk's list")?;
+    let listed: Listed = serde_json::from_str(text).context("cannot parse the output of lsblk")?;
     let mut disks = listed.blockdevices;
     disks.retain(Device::is_disk);
     disks.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(disks)
 }
 
-/// At what seems to be empty.
+/// Probes a disk and its partitions directly if `lsblk` reports no file system on them.
 async fn look_closer(disk: &mut Device) {
     if disk.fstype.is_none() {
         disk.fstype = content::unseen(&disk.path, !disk.children.is_empty()).await;
@@ -131,7 +134,7 @@ async fn look_closer(disk: &mut Device) {
     }
 }
 
-/// A disk to which several cables lead is as many devices, and any of them will do.
+/// Merges the devices of a multipath disk into one entry. Any of its paths can be used.
 fn once_each(disks: Vec<Disk>) -> Vec<Disk> {
     let mut all: Vec<Disk> = Vec::new();
     for disk in disks {
@@ -158,8 +161,8 @@ fn disk(device: Device) -> Disk {
     let medium =
         device.fstype.as_deref() == Some("iso9660") && device.label.as_deref() == Some(MEDIUM);
     let unusable = match () {
-        () if medium => Some("a medium that machines start from"),
-        () if device.is_remote() => Some("it is reached over the network"),
+        () if medium => Some("it is an installer image"),
+        () if device.is_remote() => Some("it is a network-attached disk"),
         () if device.ro => Some("it is read-only"),
         () if device.is_used() => Some(IN_USE),
         () => None,
@@ -186,7 +189,7 @@ fn part(device: &Device) -> Part {
     }
 }
 
-/// The device that a link of udev's leads to.
+/// Returns the selector with its path resolved, if the path is a udev symlink.
 pub fn followed(wish: &DiskSelector) -> DiskSelector {
     let mut wish = wish.clone();
     let real = wish
@@ -200,7 +203,8 @@ pub fn followed(wish: &DiskSelector) -> DiskSelector {
 }
 
 impl Device {
-    /// Not the areas of an eMMC that firmware starts from, nor what pods have made.
+    /// Whether the device is a real disk. Excludes eMMC boot and RPMB areas, and virtual devices
+    /// that pods create.
     fn is_disk(&self) -> bool {
         let name = self.path.trim_start_matches("/dev/");
         let area = name.starts_with("mmcblk") && (name.contains("boot") || name.contains("rpmb"));
@@ -226,7 +230,8 @@ impl Device {
             self.children.iter().find(named)
         };
         if let (Some(esp), Some(_)) = (part("esp"), part("usr-")) {
-            // Its beginning is written last (install/write.rs).
+            // An install writes the first block of the EFI system partition last
+            // (install/write.rs).
             let has_run = part("state").or(part("etcd")).is_some();
             return match esp.fstype.as_deref() {
                 Some("vfat") => Holds::Machine,

@@ -1,4 +1,5 @@
-//! How quickly a disk keeps what it is told: etcd answers nobody before its log is on it.
+//! Measures and logs the fsync latency of etcd's disk. etcd acknowledges a write only after its log
+//! is on disk.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -7,36 +8,37 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-/// As much as etcd writes at a time, and as often as tells a disk's slow moments.
+/// The typical size of an etcd write, in bytes.
 const WRITE: usize = 2300;
+/// Enough writes to catch a disk's latency spikes.
 const WRITES: usize = 500;
 
-/// Enough is known of a slow one by then.
+/// The time limit of the measurement. This is long enough to detect a slow disk.
 const LONGEST: Duration = Duration::from_secs(10);
 
-/// What etcd's makers ask for.
+/// The 99th percentile latency that the etcd documentation recommends.
 const GOOD: Duration = Duration::from_millis(10);
 
 const FILE: &str = ".machined-fsync";
 
-/// Tells how quick the disk of a folder is.
+/// Measures the fsync latency in `dir` and logs it, as a warning if the disk is too slow for etcd.
 pub fn tell(folder: &Path) -> anyhow::Result<()> {
     let file = folder.join(FILE);
     let times = measured(&file);
-    std::fs::remove_file(&file).context("remove what was written to measure the disk")?;
+    std::fs::remove_file(&file).context("cannot remove the test file of the disk latency measurement")?;
     let mut times = times?;
     let (count, most) = (times.len(), slowest(&mut times));
     let place = folder.display();
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     let text = format!(
-        "the disk at {place} keeps 99 % of {count} writes within {:.1} ms",
+        "the disk at {place} completed 99 % of {count} synced writes within {:.1} ms",
         ms(most)
     );
     if most <= GOOD {
         tracing::info!("{text}")
     } else {
         tracing::warn!(
-            "{text}; etcd wants it within {:.0} ms, and loses its leader where a disk is much slower",
+            "{text}; etcd needs {:.0} ms or less, and loses its leader on a much slower disk",
             ms(GOOD)
         )
     }
@@ -44,7 +46,7 @@ pub fn tell(folder: &Path) -> anyhow::Result<()> {
 }
 
 fn measured(path: &Path) -> anyhow::Result<Vec<Duration>> {
-    let told = || format!("measure the disk at {}", path.display());
+    let told = || format!("cannot measure the disk latency at {}", path.display());
     let mut options = OpenOptions::new();
     let options = options.write(true).create(true).truncate(true);
     let mut file: File = options.open(path).with_context(told)?;
@@ -58,7 +60,7 @@ fn measured(path: &Path) -> anyhow::Result<Vec<Duration>> {
     Ok(times)
 }
 
-/// The longest but for one in a hundred.
+/// Returns the 99th percentile of the durations.
 fn slowest(times: &mut [Duration]) -> Duration {
     times.sort_unstable();
     let index = (times.len() * 99).div_ceil(100).saturating_sub(1);

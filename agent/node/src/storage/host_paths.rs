@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::conditions::{Condition, Kind};
 
-/// containerd keeps a folder here for each running container.
+/// containerd keeps a directory here for each running container.
 const CONTAINERS: &str = "/run/containerd/io.containerd.runtime.v2.task/k8s.io";
 /// The host's mounts. The agent's own mount namespace has additional ones.
 const MOUNTS: &str = "/proc/1/mountinfo";
@@ -35,7 +35,8 @@ struct SpecMount {
 /// A container's pod, as `namespace/name`, and its writable host paths in memory.
 type Finding = (String, Vec<PathBuf>);
 
-/// Checks each container once, because a container's mounts never change.
+/// Detects pods with a writable host path in memory. Each container is checked only once, because
+/// its mounts never change.
 #[derive(Default)]
 pub struct HostPathCheck {
     by_container: BTreeMap<OsString, Finding>,

@@ -1,5 +1,7 @@
-//! Memory on the system's own disk, for pods. Started by systemd when the config has another size, and once in each boot. What is
-//! left of an earlier boot goes when the machine starts (image/tree/usr/lib/tmpfiles.d).
+//! Manages the swap file for pods on the system disk.
+//!
+//! systemd runs this once per boot and whenever the configured size changes. The file from an
+//! earlier boot is deleted at startup (image/tree/usr/lib/tmpfiles.d).
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
@@ -13,21 +15,23 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::host::programs;
 
-/// On the state partition.
+/// The swap file, on the state partition.
 const FILE: &str = "/var/swap";
 
-/// Making it is quick; taking it away reads all of it back into memory.
+/// Timeout for `mkswap` and `swapon`, which are fast.
 const MAKE: Duration = Duration::from_secs(60);
+/// Timeout for `swapoff`, which reads all swapped pages back into memory.
 const TAKE_BACK: Duration = Duration::from_secs(900);
 
-/// kubelet ends pods where less than 15 % of the disk with their images is free.
+/// One fifth of the file system must stay free, because kubelet evicts pods when the image disk has
+/// less than 15 % free.
 const FREE_PART: u64 = 5;
 
-/// Gives pods as much as the config says.
+/// Creates, resizes or removes the swap file to match the config.
 pub async fn run() -> anyhow::Result<()> {
     let file = Path::new(FILE);
     let wanted = wanted(std::fs::read_to_string(SWAP))?;
-    let used = std::fs::read_to_string("/proc/swaps").context("read /proc/swaps")?;
+    let used = std::fs::read_to_string("/proc/swaps").context("cannot read /proc/swaps")?;
     if is_used(&used, FILE) {
         if wanted.is_some() && file.metadata().ok().map(|facts| facts.len()) == wanted {
             return Ok(());
@@ -43,7 +47,7 @@ pub async fn run() -> anyhow::Result<()> {
     done
 }
 
-/// Whether pods have any.
+/// Whether the swap file is active.
 pub fn is_on() -> bool {
     let used = std::fs::read_to_string("/proc/swaps");
     used.is_ok_and(|used| is_used(&used, FILE))
@@ -53,14 +57,14 @@ fn wanted(read: std::io::Result<String>) -> anyhow::Result<Option<u64>> {
     match read {
         Ok(text) => {
             let bytes = text.trim().parse();
-            Ok(Some(bytes.with_context(|| format!("read {SWAP}"))?))
+            Ok(Some(bytes.with_context(|| format!("cannot parse the swap size in {SWAP}"))?))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("read {SWAP}")),
+        Err(error) => Err(error).with_context(|| format!("cannot read {SWAP}")),
     }
 }
 
-/// In `/proc/swaps`.
+/// Whether `swaps`, the contents of `/proc/swaps`, lists the file.
 fn is_used(swaps: &str, file: &str) -> bool {
     swaps
         .lines()
@@ -70,7 +74,7 @@ fn is_used(swaps: &str, file: &str) -> bool {
 fn forget(file: &Path) -> anyhow::Result<()> {
     match std::fs::remove_file(file) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", file.display()))
+            Err(error).with_context(|| format!("cannot remove {}", file.display()))
         }
         _ => Ok(()),
     }
@@ -78,22 +82,23 @@ fn forget(file: &Path) -> anyhow::Result<()> {
 
 async fn make(path: &Path, bytes: u64) -> anyhow::Result<()> {
     let place = path.parent().unwrap_or(path);
-    let room = statvfs(place).with_context(|| format!("look how full {} is", place.display()))?;
+    let room = statvfs(place).with_context(|| format!("cannot read the free space of {}", place.display()))?;
     let of = |blocks: u64| blocks.saturating_mul(room.f_frsize);
     reserve(path, bytes, of(room.f_blocks), of(room.f_bavail))?;
     let text = path.display().to_string();
     programs::run("mkswap", &[&text], "", MAKE).await?;
     programs::run("swapon", &[&text], "", MAKE).await?;
-    tracing::info!("pods have {} MiB of swap", bytes >> 20);
+    tracing::info!("enabled {} MiB of swap for pods", bytes >> 20);
     Ok(())
 }
 
-/// A file that has all its blocks: the kernel writes to them without the file system, which has so many bytes in all, and so many free.
+/// Creates a fully allocated file, because the kernel writes swap pages without going through the
+/// file system. `total` and `free` are the file system's size and free space in bytes.
 fn reserve(path: &Path, bytes: u64, all: u64, free: u64) -> anyhow::Result<File> {
     let mib = |bytes: u64| bytes >> 20;
     ensure!(
         free.saturating_sub(bytes) >= all / FREE_PART,
-        "{} MiB are too much: {} has {} MiB free, and {} MiB of them have to stay so",
+        "not enough space for {} MiB of swap: {} has {} MiB free, and {} MiB must stay free",
         mib(bytes),
         path.parent().unwrap_or(path).display(),
         mib(free),
@@ -101,9 +106,9 @@ fn reserve(path: &Path, bytes: u64, all: u64, free: u64) -> anyhow::Result<File>
     );
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
-    let file = file.with_context(|| format!("make {}", path.display()))?;
+    let file = file.with_context(|| format!("cannot create {}", path.display()))?;
     fallocate(&file, FallocateFlags::empty(), 0, bytes)
-        .with_context(|| format!("take {} MiB for {}", mib(bytes), path.display()))?;
+        .with_context(|| format!("cannot allocate {} MiB for {}", mib(bytes), path.display()))?;
     Ok(file)
 }
 

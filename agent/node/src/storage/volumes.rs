@@ -1,5 +1,7 @@
-//! Further disks. Started by systemd when the config's volumes are to be there, before anything that may use them. One that
-//! cannot be had costs itself: what is wrong with it is left for the agent to tell.
+//! Creates and mounts the config's data volumes on additional disks.
+//!
+//! systemd runs this before anything that may use the volumes. A volume that fails does not affect
+//! the others: its error is saved for the agent to report.
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -20,92 +22,93 @@ use crate::durable;
 use crate::host::programs;
 use crate::storage::{disks, fsync};
 
-/// What runs this.
+/// The systemd unit that mounts the volumes.
 const UNIT: &str = "machined-volumes.service";
 
-/// The system's own place for etcd's data.
+/// The etcd partition on the system disk.
 const SYSTEMS_ETCD: &str = "/dev/machined/etcd";
 
-/// By name, why it is not there.
+/// A JSON file that maps the name of each missing volume to its error.
 const MISSING: &str = "/run/machined-volumes.json";
 
-/// A definition of the one partition, for systemd-repart.
+/// The directory for each volume's `systemd-repart` partition definition.
 const DEFINITIONS: &str = "/run/machined-volumes";
 
-/// Disks that were large take their time to be forgotten.
+/// Timeout for formatting a volume. Discarding a large disk can be slow.
 const FORMAT: Duration = Duration::from_secs(600);
 
-/// RAID adapters and USB show theirs late: for so long after the start all of them are waited for.
+/// The total time to wait for missing disks. Disks behind RAID adapters and USB appear late.
 const APPEARS: Duration = Duration::from_secs(30);
 
-/// What is mounted where a volume is missing: read-only, so that nothing is written to the system's own disk that a
-/// volume would hide later.
+/// The source name of the read-only tmpfs that is mounted in place of a missing volume. It prevents
+/// writes to the system disk that the volume would later hide.
 const COVER: &str = "machined-volume-missing";
 
-/// Mounts all of them.
+/// Mounts all configured volumes, and records the volumes that could not be mounted.
 pub async fn run() -> anyhow::Result<()> {
     let volumes = wanted(std::fs::read_to_string(VOLUMES))?;
     let mut missing = BTreeMap::new();
     let deadline = Instant::now() + APPEARS;
     for wanted in volumes {
         if let Err(error) = provide(&wanted, deadline).await {
-            tracing::error!("volume {}: {error:#}", wanted.name);
+            tracing::error!("cannot set up volume {}: {error:#}", wanted.name);
             missing.insert(wanted.name, format!("{error:#}"));
         }
     }
     let text = serde_json::to_vec(&missing)?;
-    durable::replace(Path::new(MISSING), &text, 0o644).context("write down what is missing")
+    durable::replace(Path::new(MISSING), &text, 0o644).context("cannot write the list of missing volumes")
 }
 
-/// A config that has none has no such file.
+/// Parses the rendered list of volumes. The file does not exist if the config has no volumes.
 fn wanted(read: std::io::Result<String>) -> anyhow::Result<Vec<DataVolume>> {
     match read {
-        Ok(text) => serde_json::from_str(&text).with_context(|| format!("read {VOLUMES}")),
+        Ok(text) => serde_json::from_str(&text).with_context(|| format!("cannot parse {VOLUMES}")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error).with_context(|| format!("read {VOLUMES}")),
+        Err(error) => Err(error).with_context(|| format!("cannot read {VOLUMES}")),
     }
 }
 
 async fn provide(wanted: &DataVolume, deadline: Instant) -> anyhow::Result<()> {
     let place = Path::new(&wanted.mount_path);
-    let mounts = std::fs::read_to_string("/proc/self/mounts").context("read what is mounted")?;
+    let mounts = std::fs::read_to_string("/proc/self/mounts").context("cannot read the mount table")?;
     let of_etcd = wanted.mount_path == ETCD_DATA;
     let mut mounted = mounted(&mounts, place, of_etcd);
     if let Some(source) = mounted.filter(|source| *source != COVER) {
         if Path::new(source).exists() {
             return Ok(());
         }
-        // Whoever has files open there keeps them, and gets errors.
+        // Detach lazily. Processes with open files keep their handles and get errors.
         unmount(place, UnmountFlags::DETACH)
-            .with_context(|| format!("unmount {source}, which is gone"))?;
+            .with_context(|| format!("cannot unmount {source}, whose device has disappeared"))?;
         mounted = None;
     }
-    std::fs::create_dir_all(place).with_context(|| format!("make {}", place.display()))?;
-    let there = std::fs::read_dir(place).with_context(|| format!("read {}", place.display()))?;
+    std::fs::create_dir_all(place).with_context(|| format!("cannot create directory {}", place.display()))?;
+    let there = std::fs::read_dir(place).with_context(|| format!("cannot read directory {}", place.display()))?;
     let mut there = there.flatten().map(|entry| entry.file_name());
     if of_etcd {
         ensure!(
             !there.any(|name| name == "member"),
-            "the machine's member of etcd has its data on the system's disk\n\
-             next: machinectl etcd leave on this machine, then machinectl services restart machined-volumes, \
-             then machinectl etcd join"
+            "this machine's etcd member has its data on the system disk\nnext: machinectl etcd \
+             leave on this machine, then machinectl services restart machined-volumes, then \
+             machinectl etcd join"
         );
     } else {
         ensure!(
             there.next().is_none(),
-            "{} is not empty: what is in it would be hidden",
+            "mount point {} is not empty: the volume would hide its contents",
             place.display()
         );
     }
     let done = find_and_mount(wanted, deadline).await;
     if done.is_err() && mounted.is_none() {
         mount(COVER, place, c"tmpfs", MountFlags::RDONLY, None)
-            .with_context(|| format!("cover {}", place.display()))?;
+            .with_context(|| format!("cannot mount a read-only placeholder on {}", place.display()))?;
     }
     done
 }
 
-/// Of what was mounted there last, the source. `over`: whether there is something else below.
+/// Returns the source of the topmost mount at `mount_point`. If `has_base_mount` is set, the first
+/// mount there is ignored.
 fn mounted<'a>(mounts: &'a str, place: &Path, over: bool) -> Option<&'a str> {
     let mounts = mounts.lines().filter_map(|line| {
         let (source, rest) = line.split_once(' ')?;
@@ -138,12 +141,12 @@ async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
     };
     let flags = flags(&wanted.mount_path);
     let done = mount(&partition, &wanted.mount_path, c"ext4", flags, None);
-    done.with_context(|| format!("mount {} on {}", partition.display(), wanted.mount_path))?;
+    done.with_context(|| format!("cannot mount {} on {}", partition.display(), wanted.mount_path))?;
     if wanted.mount_path == ETCD_DATA {
         let place = Path::new(&wanted.mount_path);
-        // Whoever reads it reads every Secret of the cluster.
+        // Anyone who can read etcd's data can read every Secret in the cluster.
         std::fs::set_permissions(place, Permissions::from_mode(0o700))
-            .with_context(|| format!("keep others out of {}", place.display()))?;
+            .with_context(|| format!("cannot restrict the permissions of {}", place.display()))?;
         if let Err(error) = fsync::tell(place) {
             tracing::warn!("{error:#}");
         }
@@ -151,17 +154,18 @@ async fn find_and_mount(wanted: &DataVolume, deadline: Instant) -> anyhow::Resul
     Ok(())
 }
 
-/// As the system's own are mounted: state, and etcd's data.
+/// Returns the mount flags that the system disk's state and etcd partitions also use.
 fn flags(place: &str) -> MountFlags {
     let mut flags = MountFlags::NODEV | MountFlags::NOSUID | MountFlags::NOATIME;
     flags.set(MountFlags::NOEXEC, place == ETCD_DATA);
     flags
 }
 
-/// The table is written last: a disk on which the power went is as it was, or empty.
+/// Partitions and formats a disk for a volume, and returns the partition. The table is written
+/// last, so a power failure leaves the disk unchanged or empty.
 async fn make(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathBuf> {
     let folder = Path::new(DEFINITIONS).join(&wanted.name);
-    std::fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
+    std::fs::create_dir_all(&folder).with_context(|| format!("cannot create directory {}", folder.display()))?;
     let mut text = format!(
         "[Partition]\nType=linux-generic\nLabel={}\nFormat=ext4\n",
         wanted.name
@@ -171,7 +175,7 @@ async fn make(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathBuf> {
     }
     let file = folder.join("10-volume.conf");
     durable::replace(&file, text.as_bytes(), 0o644)
-        .with_context(|| format!("write {}", file.display()))?;
+        .with_context(|| format!("cannot write {}", file.display()))?;
     let definitions = format!("--definitions={}", folder.display());
     let words = [
         "--dry-run=no",
@@ -184,8 +188,8 @@ async fn make(disk: &Disk, wanted: &DataVolume) -> anyhow::Result<PathBuf> {
     disks::partition(Path::new(&disk.path), &wanted.name).await
 }
 
-/// Where one is not mounted any more, for its disk is gone, the unit that mounts them is as if it had not run: what was below
-/// would be written to otherwise.
+/// Clears the recorded inputs of the volumes unit if a volume's disk has disappeared, so that the
+/// unit runs again. Otherwise writes would go to the directory under the mount point.
 pub fn judge(units: &mut BTreeMap<String, Probe<UnitSeen>>, volumes: &[DataVolume]) {
     if let Some(Probe::Seen(seen)) = units.get_mut(UNIT)
         && is_one_lost(volumes)
@@ -195,7 +199,7 @@ pub fn judge(units: &mut BTreeMap<String, Probe<UnitSeen>>, volumes: &[DataVolum
 }
 
 fn is_one_lost(volumes: &[DataVolume]) -> bool {
-    // Written at the end of each run.
+    // The unit writes this file at the end of every run.
     let Ok(missing) = std::fs::read(MISSING) else {
         return false;
     };
@@ -206,7 +210,8 @@ fn is_one_lost(volumes: &[DataVolume]) -> bool {
     were.any(|one| !is_mounted(Path::new(&one.mount_path)))
 }
 
-/// By the folder's device: in the agent's own list of mounts each is twice.
+/// Whether a volume is mounted at the path. Compares device numbers, because the agent's own mount
+/// table lists each volume twice.
 fn is_mounted(place: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|seen| seen.dev()).ok();
     let (Some(here), above) = (device(place), place.parent().and_then(device)) else {
@@ -218,7 +223,7 @@ fn is_mounted(place: &Path) -> bool {
     Some(here) != above && Some(here) != systems && (major == 0 || there.exists())
 }
 
-/// What is missing of the config's.
+/// Returns a condition for each configured volume that could not be mounted.
 pub fn conditions(volumes: &[DataVolume]) -> Vec<Condition> {
     if volumes.is_empty() {
         return Vec::new();
@@ -227,7 +232,7 @@ pub fn conditions(volumes: &[DataVolume]) -> Vec<Condition> {
 }
 
 fn of(missing: &[u8], volumes: &[DataVolume]) -> Vec<Condition> {
-    // Nothing is written down before they were tried.
+    // The file does not exist until the unit has run.
     let missing: BTreeMap<String, String> = serde_json::from_slice(missing).unwrap_or_default();
     let ours = missing
         .into_iter()

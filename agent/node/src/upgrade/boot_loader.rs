@@ -1,7 +1,8 @@
-//! What the boot loader is told to start: its entries, on its own partition (`machine_plan::starts`).
+//! Reads and writes boot entries on the EFI system partition (see `machine_plan::starts`).
 //!
-//! Nothing on FAT is done in one step. So an entry is a new file, or gets a name as long as the one that it had, in the same place; and
-//! where the power went in between, both names are there for the same bytes: then a third one takes their place.
+//! FAT has no atomic operations. An entry is therefore either written as a new file, or renamed in
+//! place to a name of the same length. A power failure during a rename can leave both names
+//! pointing to the same data; a new entry then replaces both.
 
 pub mod esp;
 pub mod signers;
@@ -13,13 +14,15 @@ use machine_plan::starts::{self, Proof, Start};
 
 use crate::durable;
 
-/// Below the partition.
+/// The directory of the boot entries, relative to the partition's root.
 const ENTRIES: &str = "loader/entries";
 
-/// As earlier releases called theirs: this boot loader passes over them.
+/// The file name prefix of the entries that earlier releases wrote. The current boot loader ignores
+/// them.
 const EARLIER: &str = "machined-arguments";
 
-/// All of ours. Where one is there by two names, it is written anew first.
+/// Lists machined's boot entries. An entry that exists under two names is first replaced by a new
+/// entry.
 pub fn all(root: &Path) -> anyhow::Result<Vec<Start>> {
     let mut there = list(root)?;
     while let Some(twice) = there.iter().find(|one| {
@@ -29,7 +32,7 @@ pub fn all(root: &Path) -> anyhow::Result<Vec<Start>> {
             .count()
             > 1
     }) {
-        // What is not proven has to prove itself again.
+        // The replacement has to pass a trial boot again.
         let mut anew = Start::next(&there, twice.what.clone(), twice.heard);
         if there
             .iter()
@@ -37,7 +40,8 @@ pub fn all(root: &Path) -> anyhow::Result<Vec<Start>> {
         {
             anew = anew.refused();
         }
-        // Before the others go: what they have in common is free then, and would be given to it.
+        // Add the replacement before removing the duplicates. Removing one frees their shared
+        // clusters, which the replacement could then be given.
         let both: Vec<_> = there
             .iter()
             .filter(|one| one.number == twice.number)
@@ -56,12 +60,12 @@ fn list(root: &Path) -> anyhow::Result<Vec<Start>> {
     let folder = root.join(ENTRIES);
     let listed = match std::fs::read_dir(&folder) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        listed => listed.with_context(|| format!("read {}", folder.display()))?,
+        listed => listed.with_context(|| format!("cannot read directory {}", folder.display()))?,
     };
     let mut found = Vec::new();
     for file in listed.flatten() {
         let name = file.file_name().to_string_lossy().into_owned();
-        let text = std::fs::read(file.path()).with_context(|| format!("read {name}"))?;
+        let text = std::fs::read(file.path()).with_context(|| format!("cannot read boot entry {name}"))?;
         found.extend(Start::read(&name, &String::from_utf8_lossy(&text)));
     }
     found.sort_by_key(|start| start.number);
@@ -72,32 +76,32 @@ fn path(root: &Path, start: &Start) -> PathBuf {
     root.join(ENTRIES).join(start.name())
 }
 
-/// Writes a new one: from then on it is what starts.
+/// Writes a new boot entry, which becomes the default for the next boot.
 pub fn add(root: &Path, start: &Start) -> anyhow::Result<()> {
     let path = path(root, start);
     durable::make_directories(&root.join(ENTRIES))
         .and_then(|()| durable::replace(&path, start.text().as_bytes(), 0o600))
-        .with_context(|| format!("write the boot loader's entry {}", start.name()))
+        .with_context(|| format!("cannot write boot entry {}", start.name()))
 }
 
-/// Gives one another name, by which the boot loader judges it.
+/// Renames a boot entry. The boot loader reads the entry's state from its file name.
 pub fn rename(root: &Path, from: &Start, to: &Start) -> anyhow::Result<()> {
     if from.name() == to.name() {
         return Ok(());
     }
     durable::rename(&path(root, from), &path(root, to))
         .and_then(|()| durable::sync(&root.join(ENTRIES)))
-        .with_context(|| format!("call the boot loader's entry {} {}", from.name(), to.name()))
+        .with_context(|| format!("cannot rename boot entry {} to {}", from.name(), to.name()))
 }
 
-/// Takes one away.
+/// Deletes a boot entry and syncs its directory.
 pub fn remove(root: &Path, start: &Start) -> anyhow::Result<()> {
     durable::remove(&path(root, start))
         .and_then(|()| durable::sync(&root.join(ENTRIES)))
-        .with_context(|| format!("remove the boot loader's entry {}", start.name()))
+        .with_context(|| format!("cannot remove boot entry {}", start.name()))
 }
 
-/// Keeps one that has proved itself, and takes away what it makes useless.
+/// Marks a boot entry as good after its trial boot, and removes the entries that it supersedes.
 pub fn keep(root: &Path, start: &Start) -> anyhow::Result<()> {
     let kept = start.kept();
     rename(root, start, &kept)?;
@@ -105,7 +109,7 @@ pub fn keep(root: &Path, start: &Start) -> anyhow::Result<()> {
     let proven = |one: &&Start| one.number == start.number && one.proof == Proof::Kept;
     ensure!(
         there.iter().any(|one| proven(&one)),
-        "the boot loader's partition has not kept {}",
+        "boot entry {} is missing from the boot partition after it was renamed",
         kept.name()
     );
     for old in starts::outdated(&there, &kept) {
@@ -114,14 +118,14 @@ pub fn keep(root: &Path, start: &Start) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What releases before this one have left there.
+/// Removes the boot entries that earlier releases wrote in their old format.
 pub fn forget_earlier(root: &Path) -> anyhow::Result<()> {
     let folder = root.join(ENTRIES);
     for file in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
         if file.file_name().to_string_lossy().starts_with(EARLIER) {
             durable::remove(&file.path())
                 .and_then(|()| durable::sync(&folder))
-                .with_context(|| format!("remove {}", file.path().display()))?;
+                .with_context(|| format!("cannot remove {}", file.path().display()))?;
         }
     }
     Ok(())

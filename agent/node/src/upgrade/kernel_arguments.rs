@@ -1,5 +1,7 @@
-//! Arguments of the kernel that a config adds to those of the kernel image. They are a start of their own, which has to prove itself
-//! (`trial.rs`): a kernel that does not start with them, or a machine that nobody hears any more, is started without them again.
+//! Applies the kernel arguments that a config adds to the kernel image's command line.
+//!
+//! The arguments get their own boot entry and a trial boot (`trial.rs`). If the kernel does not
+//! boot or the machine becomes unreachable, the machine boots without them again.
 
 use std::path::Path;
 
@@ -13,25 +15,26 @@ use crate::network::reachability;
 use crate::upgrade::boot_loader;
 use crate::upgrade::boot_loader::esp::{self, Esp, KernelImage};
 
-/// Those that the config wants, in one line.
+/// Returns the config's kernel arguments as one line.
 fn wanted() -> String {
     let wanted = std::fs::read_to_string(KERNEL_ARGUMENTS).unwrap_or_default();
     wanted.trim().to_owned()
 }
 
-/// Has the boot loader start this system with what the config wants. Started when that has changed, and once in a boot.
+/// Creates a boot entry for the running system with the config's kernel arguments. Runs once per
+/// boot and whenever the arguments change.
 pub async fn run() -> anyhow::Result<()> {
     let wanted = wanted();
     let Some(esp) = Esp::booted().await? else {
         ensure!(
             wanted.is_empty(),
-            "this machine's kernel comes from outside, and its arguments too: give them there"
+            "cannot set kernel arguments because this machine does not boot from its own disk: set them where the kernel is loaded"
         );
         return Ok(());
     };
     ensure!(
         wanted.is_empty() || !esp::secure_boot(),
-        "Secure Boot takes a kernel with the arguments that were signed with it, and no others"
+        "cannot add kernel arguments: Secure Boot allows only the arguments that were signed with the kernel image"
     );
     firmware::forget_choices();
     let running = cmdline::read();
@@ -40,25 +43,27 @@ pub async fn run() -> anyhow::Result<()> {
     put(esp.path(), &image, &wanted, reachability::gateways().await)
 }
 
-/// The same for a disk that a machine is installed on, by the partition of its boot loader.
+/// Creates a boot entry with the kernel arguments on the ESP of a newly installed disk.
 pub async fn install(partition: &Path, wanted: &[String]) -> anyhow::Result<()> {
     if wanted.is_empty() || esp::secure_boot() {
         return Ok(());
     }
     let esp = Esp::mount(partition).await?;
     let Some(image) = esp::kernel_images(esp.path()).pop() else {
-        bail!("there is no kernel image beside the boot loader");
+        bail!("the boot partition has no kernel image");
     };
     let heard = reachability::gateways().await;
     put(esp.path(), &image, &wanted.join(" "), heard)
 }
 
-/// All arguments for an image: its own, and a config's behind a mark; none where the image's own are enough.
+/// Returns the image's own command line, followed by a marker and the config's arguments. Returns
+/// `None` if the config adds no arguments.
 pub fn with(own: &str, wanted: &str) -> Option<String> {
     (!wanted.is_empty()).then(|| format!("{own} {MARK} {wanted}"))
 }
 
-/// `root`: of the boot loader's partition.
+/// Adds a boot entry with the arguments unless it is already the default. `root` is the mount point
+/// of the ESP.
 fn put(root: &Path, image: &KernelImage, wanted: &str, heard: Heard) -> anyhow::Result<()> {
     boot_loader::forget_earlier(root)?;
     let what = What {
@@ -70,7 +75,8 @@ fn put(root: &Path, image: &KernelImage, wanted: &str, heard: Heard) -> anyhow::
         (&start.what.image, &start.what.arguments) == (&what.image, &what.arguments)
     };
     let there = boot_loader::all(root)?;
-    // Others that were refused may be wanted again: they are tried anew then.
+    // Remove rejected entries with other arguments, so that those arguments get a new trial if they
+    // are configured again.
     for old in there
         .iter()
         .filter(|start| start.is_refused() && start.what.image == what.image && !same(start))
@@ -79,20 +85,20 @@ fn put(root: &Path, image: &KernelImage, wanted: &str, heard: Heard) -> anyhow::
     }
     match starts::first(&there) {
         Some(first) if same(first) => return Ok(()),
-        // What is not proven yet is not changed: it would be tried with a second change.
+        // Leave a version on trial alone, or its trial would test two changes at once.
         Some(first) if first.what.version.is_some() && first.is_try() => {
             bail!(
-                "version {} has to prove itself first",
+                "cannot change kernel arguments until version {} has passed its post-upgrade health checks",
                 first.what.version.unwrap_or_default()
             )
         }
-        // The image as it is starts by itself.
+        // The boot loader boots the unmodified image without an entry.
         None if what.arguments.is_none() => return Ok(()),
         _ => {}
     }
     ensure!(
         !there.iter().any(|start| start.is_refused() && same(start)),
-        "the machine did not come up with them, and runs without: change machine.kernelArguments"
+        "the machine failed to boot with the configured kernel arguments and is running without them: change machine.kernelArguments"
     );
     boot_loader::add(root, &Start::next(&there, what, heard))
 }

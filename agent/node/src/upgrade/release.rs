@@ -1,5 +1,5 @@
-//! Another version of this system: what is known of those here, and how one gets beside the one that runs. The agent receives it;
-//! systemd starts what writes to disks, with the rights for that.
+//! Stages an OS release in the inactive A/B slot and reports the installed versions. The agent
+//! receives the file; the privileged `machined-release@` unit writes it to disk.
 
 mod accepts;
 mod receive;
@@ -29,67 +29,68 @@ pub use accepts::{accepts, config_problems};
 pub use receive::{blob, receive};
 pub(crate) use slot::EMPTY;
 
-/// Whose releases this system believes.
+/// The trusted root keys for release signatures.
 const ROOTS: &str = "/usr/share/machined/release-roots.pem";
 
-/// How far the writing is, for the agent to read.
+/// The file in which the helper reports staging progress to the agent.
 const PROGRESS: &str = "/run/machined/release";
 
-/// Of a release that was received whole.
+/// The manifest file that marks a release as completely received.
 pub const RECEIVED: &str = "received.json";
 
-/// Of one that is written, and could start.
+/// The manifest file that marks a release as written to the inactive slot and bootable.
 const READY: &str = "ready.json";
 
-/// Who has ordered what is started next.
+/// The file in which the agent passes a `BootRequest` to the helper.
 const ORDER: &str = "/run/machined/release-order";
 
-/// Names of partitions with a `/usr`.
+/// The name prefix of `/usr` partitions.
 const USR: &str = "usr-";
 
-/// How far the writing is.
+/// The progress of writing a release to the inactive slot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Progress {
-    /// What is done now.
+    /// A description of the current step.
     pub step: String,
-    /// Of all.
+    /// Overall progress, in percent.
     pub percent: u32,
-    /// Why it came to nothing; empty while it goes on.
+    /// The error message if staging failed, otherwise empty.
     #[serde(default)]
     pub failed: String,
 }
 
-/// What there is of this system on a machine.
+/// The OS versions on this machine and the state of its upgrades.
 #[derive(Debug, Clone, Default)]
 pub struct System {
-    /// The version that runs.
+    /// The version of the running OS.
     pub running: Version,
-    /// The one beside it.
+    /// The version in the inactive slot.
     pub other: Option<Version>,
-    /// What the one beside it has, where it was prepared and has not run since.
+    /// The minor versions that the inactive slot bundles, if that slot was staged and has not been
+    /// booted since.
     pub other_has: Option<Has>,
     /// The version that was last staged from a release file.
     pub last_staged: Option<Version>,
-    /// Below which nobody goes back.
+    /// The minimum version that an upgrade or rollback may install.
     pub floor: Version,
-    /// Whether this machine's own disk decides what starts.
+    /// Whether the machine booted through the boot loader on its own disk.
     pub own_disk: bool,
-    /// The last version that had to prove itself, and what became of it.
+    /// The record of the last trial boot and its outcome.
     pub trial: Option<Record>,
-    /// Whether it has yet to prove itself with what it was started with.
+    /// Whether the current boot is a trial boot that has not passed its health checks yet.
     pub on_trial: bool,
-    /// Bytes that are free where releases are received.
+    /// The free space in `staging_dir`, in bytes.
     pub free: u64,
-    /// Where that is.
+    /// The directory in which releases are received.
     pub folder: PathBuf,
-    /// Whose releases are believed: PEM.
+    /// The PEM file with the trusted root keys for release signatures.
     pub roots: PathBuf,
     /// The serial number of the key list that this image was built with. Older lists are revoked.
     pub min_keys_serial: u32,
 }
 
 impl System {
-    /// As it is now.
+    /// Reads the current state from the machine.
     pub fn look() -> Self {
         let (running, os_release) = (os_version(), os_release());
         let trial = Record::last().map(|record| record.seen_by(running, trial::is_one()));
@@ -137,7 +138,7 @@ impl System {
         slots.previous_version()
     }
 
-    /// What runs, where it has yet to prove itself.
+    /// Returns the version whose trial boot has no outcome yet, if any.
     pub fn trying(&self) -> Option<Version> {
         self.trial
             .as_ref()
@@ -161,24 +162,26 @@ pub(crate) fn slot_history(var: &Path) -> SlotHistory {
     }
 }
 
-/// An order to start another version.
+/// A request to boot another OS version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Order {
-    /// Which.
+    /// The version to boot.
     pub version: Version,
-    /// Who gave it.
+    /// The name of the requester.
     pub by: String,
-    /// What the machine did then: before it goes down others take that over.
+    /// The machine's health when the request was made. It is recorded early because other machines
+    /// take over its work before it reboots.
     pub works: Works,
 }
 
-/// The lowest version that this machine installs. The image's own floor also covers machines that were never upgraded.
+/// Returns the lowest version that this machine installs. The image's own minimum also covers
+/// machines that were never upgraded.
 fn floor(trial: Option<&Record>, os_release: &str) -> Version {
     let stored = trial.map(Record::floor).unwrap_or_default();
     stored.max(setting(os_release, "MACHINED_RELEASE_FLOOR"))
 }
 
-/// The version beside it, by the names of partitions.
+/// Returns the version in the inactive slot, based on the partition names.
 pub fn other(running: Version) -> Option<Version> {
     other_of(esp::partition_names().into_iter(), running)
 }
@@ -207,7 +210,7 @@ pub async fn run(step: ReleaseStep) -> anyhow::Result<()> {
         ReleaseStep::Write => {
             let written = write::write(Path::new(paths::STAGED_RELEASE)).await;
             if let Err(error) = &written {
-                // Its room is the machine's again.
+                // Free the disk space of the failed release.
                 let _ = std::fs::remove_dir_all(paths::STAGED_RELEASE);
                 tell(&Progress {
                     failed: format!("{error:#}"),
@@ -222,7 +225,7 @@ pub async fn run(step: ReleaseStep) -> anyhow::Result<()> {
     }
 }
 
-/// For the agent to read.
+/// Writes the staging progress for the agent to read.
 fn tell(progress: &Progress) {
     let told = serde_json::to_vec(progress)
         .map(|bytes| durable::replace(Path::new(PROGRESS), &bytes, 0o600));
@@ -231,17 +234,17 @@ fn tell(progress: &Progress) {
     }
 }
 
-/// How far the writing is; none before it has begun.
+/// Returns the staging progress, or `None` if staging has not started.
 pub fn progress() -> Option<Progress> {
     serde_json::from_slice(&std::fs::read(PROGRESS).ok()?).ok()
 }
 
-/// Forgets how far an earlier one was.
+/// Removes the progress of an earlier staging run.
 pub fn begin() {
     let _ = std::fs::remove_file(PROGRESS);
 }
 
-/// Keeps an order, for [`run`] to carry out.
+/// Stores a boot request for [`run`] to carry out.
 pub fn order(order: &Order) -> anyhow::Result<()> {
     Ok(crate::files::set_note(
         Path::new(ORDER),
@@ -250,19 +253,20 @@ pub fn order(order: &Order) -> anyhow::Result<()> {
 }
 
 fn read<T: serde::de::DeserializeOwned>(path: PathBuf) -> anyhow::Result<T> {
-    let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-    serde_json::from_slice(&bytes).with_context(|| format!("read {}", path.display()))
+    let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {}", path.display()))
 }
 
-/// Has the boot loader start the ordered version next. Right before the machine restarts: until then any start is this version's.
+/// Makes the requested version the next boot entry. This runs just before the reboot, so that any
+/// earlier restart still boots the current version.
 async fn start() -> anyhow::Result<()> {
     let order: Order = read(ORDER.into())?;
-    // An agent that ended right after this asks again.
+    // An agent that exited right after this step repeats it, so undo any earlier run first.
     stay().await?;
     let running = os_version();
     let esp = Esp::booted()
         .await?
-        .context("this machine's kernel comes from outside its disk")?;
+        .context("this machine does not boot from its own disk")?;
     firmware::forget_choices();
     let there = boot_loader::all(esp.path())?;
     let ready = read::<Manifest>(Path::new(paths::STAGED_RELEASE).join(READY)).ok();
@@ -278,10 +282,11 @@ async fn start() -> anyhow::Result<()> {
     };
     ensure!(
         esp.path().join(&image).exists(),
-        "version {} is not whole: its kernel image is missing",
+        "version {} is incomplete: its kernel image is missing",
         order.version
     );
-    // Those that this machine was refused would cost the version.
+    // Reuse the kernel arguments of the current boot entry. Arguments that already failed on this
+    // machine would make the new version fail too.
     let command_line = cmdline::read();
     let usr = esp::usr_hash(&command_line).unwrap_or_default();
     let runs = esp::kernel_image(esp.path(), usr)?;
@@ -304,7 +309,8 @@ async fn start() -> anyhow::Result<()> {
     boot_loader::add(esp.path(), &start)
 }
 
-/// The version that ran here before: its kernel image is the only other one.
+/// Returns the kernel image path, command line and minimum version for the previous version. Its
+/// kernel image is the only other one on the ESP.
 fn before(root: &Path, version: Version) -> anyhow::Result<(String, String, Version)> {
     let running = cmdline::read();
     let usr = esp::usr_hash(&running);
@@ -314,11 +320,11 @@ fn before(root: &Path, version: Version) -> anyhow::Result<(String, String, Vers
     let image = others
         .next()
         .filter(|_| other(os_version()) == Some(version));
-    let image = image.with_context(|| format!("version {version} is not on this machine"))?;
+    let image = image.with_context(|| format!("version {version} is not installed on this machine"))?;
     Ok((image.path, image.arguments, Version::default()))
 }
 
-/// Takes the last order back: the machine did not restart after all.
+/// Cancels the last boot request, because the machine did not reboot after all.
 async fn stay() -> anyhow::Result<()> {
     let Some(esp) = Esp::booted().await? else {
         return Ok(());
@@ -328,17 +334,17 @@ async fn stay() -> anyhow::Result<()> {
     ordered.map_or(Ok(()), |record| record.called_off().keep())
 }
 
-/// For a reset: of the disk's systems only the running one stays, without a config's kernel arguments. Which other one could be gone back
-/// to is forgotten with the state.
+/// Removes every OS version except the running one, and the config's kernel arguments. A reset
+/// needs this because it wipes the state that records which version is safe to roll back to.
 pub(crate) async fn forget_others(disk: &Path) -> anyhow::Result<()> {
     let command_line = cmdline::read();
     let usr =
-        esp::usr_hash(&command_line).context("the kernel does not say which system it runs")?;
+        esp::usr_hash(&command_line).context("the kernel command line has no usrhash=, so the running system cannot be identified")?;
     write::plain_start(Esp::mount(Path::new(esp::OWN)).await?.path(), usr)?;
     slot::clear_all(disk, usr).await
 }
 
-/// Removes the entry by which another version would start.
+/// Removes the pending boot entry of another version.
 fn take_back(root: &Path, running: Version) -> anyhow::Result<()> {
     let there = boot_loader::all(root)?;
     let ordered = |start: &&Start| {

@@ -1,4 +1,5 @@
-//! What a control plane needs to lead a rollout: its record in the cluster, the cluster's machines and objects, and the release.
+//! Adapters for the control plane machine that leads a rollout: the rollout record, queries of the
+//! cluster and its machines, and the cached release.
 
 pub mod cluster;
 mod kept;

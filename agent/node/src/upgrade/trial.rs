@@ -1,5 +1,7 @@
-//! A start that has to prove itself: another version of this system, or other arguments for its kernel. Started by systemd in a boot that
-//! the boot loader counts, before the agent. What came of the last one stays on record, where the agent finds it.
+//! Runs the health checks of a trial boot, which tests a new OS version or new kernel arguments.
+//!
+//! systemd starts this before the agent in any boot that the boot loader counts. The outcome of the
+//! last trial is stored for the agent to read.
 
 mod health;
 
@@ -28,65 +30,68 @@ use crate::upgrade::boot_loader;
 use crate::upgrade::boot_loader::esp::Esp;
 use crate::{boot, durable};
 
-/// Which entry the boot loader counted, by systemd's boot loader interface: `\loader\entries\NAME`.
+/// The EFI variable with the path of the boot entry that the boot loader counted,
+/// `\loader\entries\NAME`, as defined by systemd's boot loader interface.
 const COUNTED: &str = "LoaderBootCountPath-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
+/// How often the health checks run.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// How a trial ended.
+/// The result of a finished trial boot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outcome {
-    /// Whether what was tried stays.
+    /// Whether the trial passed, so that the machine keeps the new version.
     pub kept: bool,
-    /// Why not, for a person; empty where it does.
+    /// The reason why the trial failed. Empty if it passed.
     #[serde(default)]
     pub why: String,
-    /// When, in milliseconds since the epoch.
+    /// When the trial ended, in milliseconds since the Unix epoch.
     pub at_ms: i64,
 }
 
-/// The last trial. Later agents may say more, and earlier ones pass over that.
+/// The stored record of the last trial boot. Newer agents may add fields, which older agents
+/// ignore.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// Format of this record: 1.
+    /// The format version of this record, currently 1.
     pub version: u32,
-    /// Which entry of the boot loader's it is about.
+    /// The number of the boot entry on trial.
     pub number: u32,
-    /// The system that was left.
+    /// The OS version that ran before the trial.
     pub from: Version,
-    /// The system that is tried, where it is another one.
+    /// The OS version on trial, or `None` if the version does not change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<Version>,
-    /// Below this nobody goes back.
+    /// The minimum OS version that the machine may roll back to.
     #[serde(default)]
     pub floor: Version,
-    /// The same once this one is kept.
+    /// The minimum OS version that applies once this trial has passed.
     #[serde(default)]
     pub raises_floor: Version,
     /// Whether this is a manual rollback to the version that ran before.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollback: bool,
-    /// Who ordered it.
+    /// The name of the user who requested the upgrade.
     #[serde(default)]
     pub by: String,
-    /// The boot in which it was ordered.
+    /// The ID of the boot in which the upgrade was requested.
     #[serde(default)]
     pub boot: String,
-    /// What worked then.
+    /// The machine's health when the upgrade was requested.
     #[serde(default)]
     pub before: Works,
-    /// How often it was started.
+    /// The number of times that the machine has booted the entry on trial.
     #[serde(default)]
     pub starts: u32,
-    /// What it still has to prove.
+    /// The health check that the trial is still waiting for.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub waits: String,
-    /// None while it goes on.
+    /// The result of the trial, or `None` while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
-    /// In which boot it was first told that this machine went back.
+    /// The ID of the boot in which the rollback was first reported.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub told: String,
 }
@@ -94,7 +99,7 @@ pub struct Record {
 impl Record {
     const VERSION: u32 = 1;
 
-    /// Of another version, which is ordered now.
+    /// Creates the trial record for an upgrade that is being requested now.
     pub fn of(
         start: &Start,
         from: Version,
@@ -117,7 +122,8 @@ impl Record {
         }
     }
 
-    /// Of a start, by what was noted when it was ordered. Where that is lost, it is not lost what nobody goes back below.
+    /// Returns the trial record for this boot entry. If the stored record is for another entry,
+    /// creates a new record that keeps the minimum allowed version.
     fn of_start(last: Option<Self>, start: &Start) -> Self {
         let last = last.unwrap_or_default();
         let mut record = if last.number == start.number {
@@ -135,7 +141,8 @@ impl Record {
         record
     }
 
-    /// What is left of one that was ordered and taken back before the restart: nothing is tried, and the floor stays.
+    /// Returns the record to store when an upgrade is canceled before the reboot. It keeps only the
+    /// minimum allowed version.
     #[must_use]
     pub fn called_off(&self) -> Self {
         Self {
@@ -145,8 +152,8 @@ impl Record {
         }
     }
 
-    /// Notes how it is going, where it is about another version: other arguments for the kernel have no record. A disk that is full
-    /// is no reason to go back, nor to stay.
+    /// Saves the record if the trial is for an OS version; kernel argument trials have no record.
+    /// Errors are only logged, because a full disk must not decide the outcome.
     fn told_of(&self, start: &Start) {
         if start.what.version.is_some()
             && let Err(error) = self.keep()
@@ -155,7 +162,7 @@ impl Record {
         }
     }
 
-    /// The last one; none where there was none, or none that can be read.
+    /// Loads the record of the last trial boot. Returns `None` if it is missing or unreadable.
     pub fn last() -> Option<Self> {
         Self::read(Path::new(paths::TRIAL_RECORD))
     }
@@ -165,14 +172,14 @@ impl Record {
         (record.version == Self::VERSION).then_some(record)
     }
 
-    /// Durable when it returns.
+    /// Writes the trial record to disk. The record is durable when this returns.
     pub fn keep(&self) -> anyhow::Result<()> {
         self.write(Path::new(paths::TRIAL_RECORD))
     }
 
     fn write(&self, path: &Path) -> anyhow::Result<()> {
         let bytes = serde_json::to_vec(self)?;
-        durable::replace(path, &bytes, 0o600).with_context(|| format!("write {}", path.display()))
+        durable::replace(path, &bytes, 0o600).with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Whether an agent from before health windows, sealed rollout records and a persistent `/opt`
@@ -186,7 +193,7 @@ impl Record {
         self.boot != boot && self.starts == 0 && self.outcome.is_none()
     }
 
-    /// Below which version nobody goes back.
+    /// Returns the minimum OS version that the machine may roll back to.
     pub fn floor(&self) -> Version {
         match &self.outcome {
             Some(Outcome { kept: true, .. }) => self.floor.max(self.raises_floor),
@@ -194,8 +201,9 @@ impl Record {
         }
     }
 
-    /// What it came to, as far as the system that runs now can tell: one that did not get as far as its agent has said nothing.
-    /// `tried`: whether this boot is a trial.
+    /// Fills in a missing outcome from the version that is running now. A version that failed
+    /// before its agent started has recorded no outcome. `on_trial` is whether this boot is a trial
+    /// boot.
     #[must_use]
     pub fn seen_by(mut self, running: Version, tried: bool) -> Self {
         let other = self
@@ -206,9 +214,9 @@ impl Record {
         if !kept || !tried {
             let why = match self.starts {
                 _ if kept => String::new(),
-                0 => "it did not start: the boot loader tried it, and its agent was never there"
+                0 => "the new version failed to boot (its agent never started)"
                     .to_owned(),
-                starts => format!("it started {starts} times, and ended without a word"),
+                starts => format!("the new version booted {starts} times but never finished its health checks"),
             };
             self.outcome = Some(Outcome {
                 kept,
@@ -220,8 +228,8 @@ impl Record {
     }
 }
 
-/// What is wrong where the last version that was tried is not the one that runs. It is said for one boot: who starts the machine again
-/// has seen it, or does not mind.
+/// Returns the `UpgradeFailed` condition if the last upgrade was rolled back. It is reported for
+/// one boot only: an operator who reboots again has seen it or does not mind.
 pub fn failed() -> Option<Condition> {
     let mut record = Record::last()?.seen_by(image::os_version(), is_one());
     let to = record.to?;
@@ -239,7 +247,7 @@ pub fn failed() -> Option<Condition> {
     Some(Condition::new(
         Kind::UpgradeFailed,
         object,
-        format!("this machine went back to {}: {}", record.from, outcome.why),
+        format!("this machine rolled back to {}: {}", record.from, outcome.why),
     ))
 }
 
@@ -252,25 +260,26 @@ pub fn kept_unchecked() -> Option<Version> {
         .filter(|to| *to == image::os_version() && !is_one())
 }
 
-/// Returns the running version if [an older agent](Record::started_by_older_agent) started the upgrade to it.
+/// Returns the running version if [an older agent](TrialRecord::started_by_older_agent) started the
+/// upgrade to it.
 pub fn upgraded_by_older_agent() -> Option<Version> {
     let record = Record::last().filter(Record::started_by_older_agent)?;
     record.to.filter(|to| *to == image::os_version())
 }
 
-/// Whether this boot is a trial, or was one.
+/// Whether this boot started as a trial boot, even if the trial has ended since.
 pub fn is_one() -> bool {
     counted().is_some()
 }
 
-/// Whether what runs has yet to prove itself: the initrd has left this there.
+/// Whether this boot still has to pass its health checks. The initrd creates the marker file.
 pub fn goes_on() -> bool {
     Path::new(hardware_watchdog::TRIAL).exists()
 }
 
-/// The name of the entry that this boot is a try of, where it is one.
+/// Returns the file name of the boot entry on trial, or `None` if this is not a trial boot.
 fn counted() -> Option<String> {
-    // In UTF-16.
+    // The value is in UTF-16.
     let path: Vec<u8> = variable(COUNTED)?
         .into_iter()
         .filter(|byte| *byte != 0)
@@ -279,11 +288,12 @@ fn counted() -> Option<String> {
     path.rsplit('\\').next().map(str::to_owned)
 }
 
-/// Keeps what was started once it does what the machine did before, or has the boot loader go back to that.
+/// Runs the health checks of a trial boot. Keeps the boot entry if everything that worked before
+/// works again, and otherwise reboots into the previous entry.
 pub async fn run() -> anyhow::Result<()> {
     let Some(name) = counted() else { return Ok(()) };
     let Some(mut start) = given_back(&name).await? else {
-        // It was kept by a run that ended right then.
+        // An earlier run confirmed the entry and exited before it could finish.
         return over().await;
     };
     hardware_watchdog::during_trial().await;
@@ -293,7 +303,7 @@ pub async fn run() -> anyhow::Result<()> {
         heard: start.heard,
         ..record.before.clone()
     };
-    // Without it nobody could order anything else.
+    // Always require the agent, because the machine cannot be managed without it.
     before.units.insert(health::AGENT.to_owned());
     let ledger = Ledger::open(Path::new(paths::LEDGER), boot::clock()).ok();
     let terms = match start.what.version {
@@ -314,7 +324,7 @@ pub async fn run() -> anyhow::Result<()> {
             TrialStep::Done(Verdict::Well) => break (true, String::new()),
             TrialStep::Done(Verdict::Sick(why)) => break (false, why),
             TrialStep::Done(Verdict::CannotTell(why)) => {
-                break (false, format!("{why}, which may not be its fault"));
+                break (false, format!("{why}, although the cause may be unrelated to this upgrade"));
             }
         }
     };
@@ -324,19 +334,19 @@ pub async fn run() -> anyhow::Result<()> {
         at_ms: now_ms(),
     });
     if !kept {
-        // First, so that whoever looks for the reason finds it.
+        // Save the reason first, so that it is on record by the time the entry is rejected.
         record.told_of(&start);
     }
     start = end(&start, kept).await?;
     if kept {
         record.told_of(&start);
-        let told = format!("{} has proved itself: it is kept", described(&start));
+        let told = format!("{} passed its health checks and is kept", described(&start));
         tracing::info!("{told}");
         boot::console(&format!("machined: {told}"));
         return over().await;
     }
     let told = format!(
-        "{} is not kept, since {why}: this machine goes back",
+        "rolling back because {} failed its health checks: {why}",
         described(&start)
     );
     tracing::error!("{told}");
@@ -344,7 +354,8 @@ pub async fn run() -> anyhow::Result<()> {
     Systemd::default().reboot().await.context("restart")
 }
 
-/// What runs is kept: the machine is as any other, and what this version brings to the cluster comes now.
+/// Ends a successful trial: restores the normal watchdog, and has the agent apply this version's
+/// cluster objects.
 async fn over() -> anyhow::Result<()> {
     hardware_watchdog::after_trial().await;
     Ok(files::forget_note(&note("applied"))?)
@@ -353,16 +364,18 @@ async fn over() -> anyhow::Result<()> {
 fn described(start: &Start) -> String {
     match start.what.version {
         Some(version) => format!("version {version}"),
-        None => "the kernel with its new arguments".to_owned(),
+        None => "the kernel with the new arguments".to_owned(),
     }
 }
 
-/// The start that is tried, with all its tries: this one got as far as this program, which counts by itself.
+/// Returns the boot entry on trial, after restoring all its boot attempts. This boot got as far as
+/// the trial, which does its own counting.
 async fn given_back(name: &str) -> anyhow::Result<Option<Start>> {
     let Some(esp) = Esp::booted().await? else {
         return Ok(None);
     };
-    // By its number: the count in its name changes with each start, and here.
+    // Match by number, because the counter in the file name changes with each boot and in this
+    // function.
     let number = starts::number(name);
     let there = boot_loader::all(esp.path())?.into_iter();
     let mut tried =
@@ -378,7 +391,7 @@ async fn given_back(name: &str) -> anyhow::Result<Option<Start>> {
 async fn end(start: &Start, kept: bool) -> anyhow::Result<Start> {
     let esp = Esp::booted()
         .await?
-        .context("the boot loader's partition is gone")?;
+        .context("cannot find the boot partition")?;
     if kept {
         boot_loader::keep(esp.path(), start)?;
         Ok(start.kept())

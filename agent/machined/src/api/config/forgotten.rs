@@ -1,17 +1,18 @@
-//! No key is forgotten that a Kubernetes Secret is still written with.
+//! Prevents the removal of an encryption key that Kubernetes Secrets are still encrypted with.
 
 use machine_config::Bundle;
 use tonic::Status;
 
 use crate::api::{NodeControl, convert};
 
-/// As many are named.
+/// The maximum number of Secrets named in the error message.
 const NAMED: usize = 3;
 
 const HINT: &str =
-    "kubectl get secrets -A -o json | kubectl replace -f - writes all anew; then the same again";
+    "re-encrypt all Secrets with kubectl get secrets -A -o json | kubectl replace -f - and then retry";
 
-/// Refuses secrets without a key that is there now, as long as something can be read by that key alone.
+/// Rejects a config that removes an encryption key while any Secret can be decrypted only with that
+/// key.
 pub(super) async fn no_key_that_is_needed(
     old: Option<&Bundle>,
     new: &Bundle,
@@ -34,16 +35,16 @@ pub(super) async fn no_key_that_is_needed(
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
-            format!("a key would be forgotten that Secrets are still written with: {named}{more}")
+            format!("cannot remove an encryption key that these Secrets are still encrypted with: {named}{more}")
         }
         Err(why) => {
             let message = format!(
-                "whether Secrets are still written with the key that goes cannot be told: {why}"
+                "cannot check whether Secrets are still encrypted with the key that would be removed: {why}"
             );
             return Err(convert::conflict(
                 "previousEncryptionKey",
                 message,
-                "keep it until etcd answers",
+                "keep the key until etcd responds",
             ));
         }
     };

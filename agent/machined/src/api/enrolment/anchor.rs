@@ -1,52 +1,53 @@
-//! What a machine without a config is known by.
+//! The trust anchor with which a machine without a config and its first client authenticate each
+//! other.
 
 use machine_pki::code::EnrolmentCode;
 use machine_pki::{Secret, inspect, issued_by, key_matches};
 
 use crate::api::tls::Credentials;
 
-/// Why a trust anchor cannot be used. The machine then falls back to nothing: a damaged anchor is
-/// an attack or a mistake, and both want a person.
+/// An invalid enrolment bundle. The machine does not fall back to a code, because a damaged bundle
+/// is an attack or a mistake and needs an operator.
 #[derive(Debug, thiserror::Error)]
 pub enum AnchorError {
-    /// Not the three parts.
+    /// The bundle does not contain exactly two certificates and one key.
     #[error(
-        "the enrolment bundle has {certificates} certificates and {keys} keys; it needs the machine's certificate, the machine authority's, and one key"
+        "the enrolment bundle has {certificates} certificates and {keys} keys; it needs the machine's certificate, the machine CA certificate and one key"
     )]
     Parts {
-        /// Certificates found.
+        /// The number of certificates in the bundle.
         certificates: usize,
-        /// Keys found.
+        /// The number of keys in the bundle.
         keys: usize,
     },
-    /// A certificate that is none.
+    /// A certificate in the bundle cannot be parsed.
     #[error("the enrolment bundle has an unreadable certificate")]
     Certificate(#[source] machine_pki::PkiError),
-    /// None, or both, of the certificates are an authority's.
-    #[error("one certificate of the enrolment bundle must be an authority's, the other not")]
+    /// Neither or both of the certificates are CA certificates.
+    #[error("exactly one certificate in the enrolment bundle must be a CA certificate")]
     Authority,
-    /// The authority did not sign the other one.
-    #[error("the enrolment bundle's certificate is not issued by the authority beside it")]
+    /// The bundle's CA did not issue the machine's certificate.
+    #[error("the machine certificate in the enrolment bundle was not issued by the bundle's CA")]
     Issuer,
-    /// The key is another one's.
+    /// The key does not match the machine's certificate.
     #[error("the enrolment bundle's key does not belong to its certificate")]
     Key,
 }
 
-/// How both ends prove themselves.
+/// How a machine without a config and its first client authenticate each other.
 pub enum Anchor {
-    /// By certificates: an anchor was given to the machine before boot.
+    /// Mutual TLS, with the certificates from an enrolment bundle that was provided before boot.
     Credential(Credentials),
-    /// By a code that only people at the console see.
+    /// An enrolment code that is visible only on the machine's console.
     Code {
-        /// Puts the code on the console.
+        /// Prints the enrolment code on the console.
         show: Box<dyn FnOnce(&EnrolmentCode) + Send>,
     },
 }
 
 impl Anchor {
-    /// Reads an enrolment bundle: PEM of the machine's certificate, the machine authority's, and
-    /// the key of the former, in any order.
+    /// Parses an enrolment bundle: the machine's certificate, its key and the machine CA
+    /// certificate, as PEM in any order.
     pub fn from_bundle(bundle: &Secret) -> Result<Self, AnchorError> {
         let blocks = blocks(bundle.expose());
         let (certificates, keys): (Vec<_>, Vec<_>) = blocks
@@ -79,7 +80,7 @@ impl Anchor {
     }
 }
 
-// Whole PEM blocks; text around them is a comment.
+// Returns the complete PEM blocks in `text`, ignoring any text between them.
 fn blocks(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let mut rest = text;

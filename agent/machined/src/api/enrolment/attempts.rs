@@ -1,4 +1,4 @@
-//! The code on the console, and how often it may be guessed.
+//! Verifies proofs of the console's enrolment code, and rate-limits wrong guesses.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -10,37 +10,37 @@ use machine_pki::code::{EnrolmentCode, Side};
 
 use crate::api::listen::source;
 
-/// Wrong proofs that cost no wait: a person mistypes.
+/// The number of wrong proofs at which the backoff starts, which allows for typing mistakes.
 const FREE: u32 = 5;
 
-/// The wait after one more, doubled with each.
+/// The initial backoff, which doubles with each further wrong proof.
 const FIRST_WAIT: Duration = Duration::from_secs(10);
 
-/// The longest wait.
+/// The upper limit of the backoff after wrong proofs.
 const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
-/// Sources that are known to have guessed; all are forgotten when there are more.
+/// The maximum number of source addresses remembered for a wrong guess. The set is cleared when it
+/// is full.
 const GUESSED: usize = 1024;
 
-/// Why a proof was not accepted.
+/// The reason why a proof of the enrolment code was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// A config was accepted through the code already.
-    #[error("the enrolment code was used")]
+    /// The code has already been used to enrol a config.
+    #[error("the enrolment code has already been used")]
     Used,
-    /// Wait first.
-    #[error("too many wrong codes: try again in {} s", .0.as_secs() + 1)]
+    /// The client must wait this long before its next attempt.
+    #[error("too many wrong enrolment codes: try again in {} s", .0.as_secs() + 1)]
     Wait(Duration),
-    /// Another code, or another TLS connection than the one it was made for.
+    /// The proof was made with another code or for another TLS connection.
     #[error(
-        "the proof is wrong: the code is not the one on this machine's console, or somebody sits \
-         between the two ends"
+        "enrolment failed: the code does not match the one on this machine's console, or the connection is being intercepted"
     )]
     Wrong,
 }
 
-/// Checks proofs against the code. It stays the same however often it is guessed: with 90 random bits it needs no other, and what a person
-/// has read on the console has to be good when it is typed.
+/// Verifies proofs of the enrolment code. The code does not change after wrong guesses: its 90
+/// random bits are enough, and a code read from the console must still be valid when it is typed.
 pub struct Attempts(Mutex<AttemptsState>);
 
 struct AttemptsState {
@@ -51,7 +51,7 @@ struct AttemptsState {
 }
 
 impl Attempts {
-    /// Makes a code and shows it.
+    /// Generates an enrolment code and passes it to `show`.
     pub fn new(show: impl FnOnce(&EnrolmentCode)) -> Result<Self, PkiError> {
         let code = EnrolmentCode::generate()?;
         show(&code);
@@ -63,10 +63,10 @@ impl Attempts {
         })))
     }
 
-    /// The machine's own proof in return for a right one.
+    /// Verifies the client's proof and returns the machine's own proof.
     ///
-    /// A source that has not guessed wrongly yet need not wait for the guesses of others: else
-    /// anybody on the network could keep the operator out by guessing all the time.
+    /// The backoff applies only to sources that have guessed wrong. Otherwise anyone on the network
+    /// could lock the operator out by guessing continuously.
     pub fn prove(
         &self,
         from: IpAddr,
@@ -97,7 +97,7 @@ impl Attempts {
         Err(Refusal::Wrong)
     }
 
-    /// The code is dead from here on.
+    /// Invalidates the enrolment code, so that all further proofs fail.
     pub fn use_up(&self) {
         self.lock().code = None;
     }

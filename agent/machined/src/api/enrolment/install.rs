@@ -1,4 +1,5 @@
-//! A machine on a medium is told which disk it goes to, and tells how far it is.
+//! Implements the `Install` call on a machine that runs from an installer image: selects the disk,
+//! starts the install and streams its progress.
 
 use std::sync::Arc;
 
@@ -14,10 +15,11 @@ use tonic::Status;
 
 use super::{convert, read_first};
 
-/// What a caller hears.
+/// The stream of responses to an `Install` call.
 pub type Answers = BoxStream<'static, Result<v1::InstallResponse, Status>>;
 
-/// Plans it, and begins if that was asked for.
+/// Returns the install plan and, unless this is a dry run, starts the install and streams its
+/// progress.
 pub async fn answer(
     installer: &Arc<Installer>,
     request: v1::InstallRequest,
@@ -56,7 +58,7 @@ pub async fn answer(
 fn follow(installer: &Installer, plan: v1::InstallResponse) -> Answers {
     let mut progress = installer.progress();
     progress.mark_changed();
-    // It ends with the install's end: the machine goes down then.
+    // The stream ends when the install does, because the machine then reboots.
     let told = stream::unfold(Some(progress), |progress| async {
         let mut progress = progress?;
         progress.changed().await.ok()?;
@@ -75,7 +77,7 @@ fn told(progress: &Progress) -> Result<v1::InstallResponse, Status> {
         Progress::Done(speed) => (format!("restarting; the disk {speed}"), 100),
         Progress::Failed(why) => {
             return Err(Status::aborted(format!(
-                "{why}; nothing on that disk starts a machine"
+                "{why}; the disk is not bootable"
             )));
         }
     };

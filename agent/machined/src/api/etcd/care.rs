@@ -1,4 +1,4 @@
-//! etcd's health, alarms and defragmentation.
+//! Implements the etcd API calls for status, alarms and defragmentation.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use tonic::Status;
 use super::shown;
 use crate::api::NodeControl;
 
-/// As whose an alarm is shown that etcd has kept of a member that was taken out.
-const GONE: &str = "(no member any more)";
+/// The member name shown for an alarm that etcd has kept from a removed member.
+const GONE: &str = "(removed member)";
 
-/// As whose one is shown that is about every member.
+/// The member name shown for an alarm that applies to every member.
 const ALL: &str = "(all members)";
 
-/// Every member's own words, and all that is wrong.
+/// Returns the status that each etcd member reports, and all problems found.
 pub(in crate::api) async fn status(
     control: &dyn NodeControl,
 ) -> Result<v1::EtcdStatusResponse, Status> {
@@ -56,7 +56,8 @@ fn member(seen: MemberSeen) -> v1::EtcdMemberStatus {
     }
 }
 
-/// All alarms; taken back where that is asked for and nothing speaks against it.
+/// Lists all etcd alarms. Also disarms them if requested, provided that the safety checks pass or
+/// `force` is set.
 pub(in crate::api) async fn alarms(
     control: &dyn NodeControl,
     request: v1::EtcdAlarmsRequest,
@@ -95,25 +96,26 @@ pub(in crate::api) async fn alarms(
     })
 }
 
-/// One member after the other, followers first. Refused before the first where something is not well.
+/// Defragments etcd members one at a time, followers first. Refuses to start if etcd is unhealthy.
 pub(in crate::api) async fn defragment(
     control: Arc<dyn NodeControl>,
     request: v1::EtcdDefragmentRequest,
 ) -> Result<BoxStream<'static, Result<v1::EtcdDefragmentResponse, Status>>, Status> {
     let etcd = read(&*control).await?;
     let chosen = chosen(&etcd, &request)?;
-    // One that takes no writes is never told by the API server to forget what was, and all of that is in use.
+    // The API server cannot compact an etcd that rejects writes, so old revisions still occupy the
+    // space. Compact first in that case.
     let full = etcd.is_full();
     let (say, said) = mpsc::channel(16);
-    // It goes on where the caller hangs up: what is begun ends by itself, the next is not begun.
+    // If the caller disconnects, the current member finishes and the next one is not started.
     tokio::spawn(async move {
         if full {
             let member = "etcd".to_owned();
             let told = control.compact().await.map(|revision| {
-                let message = format!("forgets what was before revision {revision}: it is full");
+                let message = format!("compacted the history before revision {revision} because the database is full");
                 v1::EtcdDefragmentResponse { member, message }
             });
-            let told = told.map_err(|why| Status::unavailable(format!("compact etcd: {why}")));
+            let told = told.map_err(|why| Status::unavailable(format!("cannot compact etcd: {why}")));
             let ends = told.is_err();
             if say.send(told).await.is_err() || ends {
                 return;
@@ -128,7 +130,7 @@ pub(in crate::api) async fn defragment(
             let told = seen.told.seen().cloned().unwrap_or_default();
             if told.fragmentation() < FRAGMENTED && !request.force && !full {
                 let why = format!(
-                    "left as it is: {} % of {} bytes hold nothing, and a pause is worth it from {FRAGMENTED} %",
+                    "skipped: only {} % of the database's {} bytes are unused, and defragmenting is worth the pause from {FRAGMENTED} %",
                     told.fragmentation(),
                     told.db_bytes
                 );
@@ -138,7 +140,7 @@ pub(in crate::api) async fn defragment(
                 continue;
             }
             if let Err(why) = one(&*control, &seen.member, request.force, &tell).await {
-                let why = format!("{name}: {why}; nothing more is done");
+                let why = format!("{name}: {why}; defragmentation stopped");
                 let _ = say.send(Err(Status::failed_precondition(why))).await;
                 return;
             }
@@ -158,25 +160,25 @@ where
         Output = Result<(), mpsc::error::SendError<Result<v1::EtcdDefragmentResponse, Status>>>,
     >,
 {
-    let gone = "nobody listens any more".to_owned();
-    // Who leads may be another by now.
+    let gone = "the client has disconnected".to_owned();
+    // The leader may have changed since the members were listed.
     if let Some(next) = control.replace_leader(member.clone()).await?
-        && tell(format!("{next} leads now")).await.is_err()
+        && tell(format!("transferred leadership to {next}")).await.is_err()
     {
         return Err(gone);
     }
     let before = well(control, member, force).await?;
-    if tell(format!("begun, with {before} bytes")).await.is_err() {
+    if tell(format!("defragmenting; the database has {before} bytes")).await.is_err() {
         return Err(gone);
     }
     control.defragment(member.clone()).await?;
     let after = well(control, member, force).await?;
-    // What was said is for people: the work is done.
-    let _ = tell(format!("done: {before} bytes before, {after} after")).await;
+    // The work is done, so it does not matter if this progress message is lost.
+    let _ = tell(format!("defragmented from {before} to {after} bytes")).await;
     Ok(())
 }
 
-// The size of its database, if all is well.
+// Returns the member's database size in bytes. Fails if etcd is unhealthy, unless `force` is set.
 async fn well(control: &dyn NodeControl, member: &Member, force: bool) -> Result<u64, String> {
     let etcd = control.etcd().await?;
     if let Some(why) = unwell(&etcd).filter(|_| !force) {
@@ -185,10 +187,11 @@ async fn well(control: &dyn NodeControl, member: &Member, force: bool) -> Result
     let seen = etcd.members.iter().find(|seen| seen.member.id == member.id);
     let told = seen.and_then(|seen| seen.told.seen());
     told.map(|told| told.db_bytes)
-        .ok_or_else(|| "it does not answer".to_owned())
+        .ok_or_else(|| "the etcd member is not responding".to_owned())
 }
 
-// An alarm for space is what a defragmentation is for.
+// Returns the first health problem. A NOSPACE alarm does not count, because defragmentation is its
+// remedy.
 fn unwell(etcd: &EtcdSeen) -> Option<String> {
     let mut findings = etcd.findings().into_iter();
     findings
@@ -208,7 +211,7 @@ fn chosen(etcd: &EtcdSeen, request: &v1::EtcdDefragmentRequest) -> Result<Vec<Me
     if !request.force {
         if let Some(why) = unwell(etcd) {
             return Err(Status::failed_precondition(format!(
-                "a member that is defragmented serves nothing meanwhile, and etcd is not well: {why}"
+                "refusing to defragment while etcd is unhealthy, because each member is unavailable during its defragmentation: {why}"
             )));
         }
         let members = etcd.listed();
@@ -217,12 +220,12 @@ fn chosen(etcd: &EtcdSeen, request: &v1::EtcdDefragmentRequest) -> Result<Vec<Me
             .iter()
             .find_map(|member| absence_refused(&members, member.id));
         let why = if alone {
-            Some("it is the only member: the cluster stands still meanwhile".to_owned())
+            Some("etcd has only one member, so the cluster is unavailable during defragmentation".to_owned())
         } else {
             needed
         };
         if let Some(why) = why {
-            let why = format!("{why}; say that it is meant (force)");
+            let why = format!("{why}; use --force to defragment anyway");
             return Err(Status::failed_precondition(why));
         }
     }
@@ -237,7 +240,7 @@ fn chosen(etcd: &EtcdSeen, request: &v1::EtcdDefragmentRequest) -> Result<Vec<Me
 async fn read(control: &dyn NodeControl) -> Result<EtcdSeen, Status> {
     let etcd = control.etcd().await.map_err(Status::failed_precondition)?;
     match &etcd.read {
-        Probe::Unreadable(why) => Err(Status::unavailable(format!("etcd serves nothing: {why}"))),
+        Probe::Unreadable(why) => Err(Status::unavailable(format!("etcd is not serving requests: {why}"))),
         _ => Ok(etcd),
     }
 }

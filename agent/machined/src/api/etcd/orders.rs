@@ -1,5 +1,5 @@
-//! Orders about this machine's member of etcd: asked about before they are in the ledger, carried out
-//! by the reconciler.
+//! Preflight checks for operations on this machine's etcd member: leave, discard and recover.
+//! Accepted operations are stored in the ledger and carried out by the reconciler.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,22 +25,21 @@ use tonic::Status;
 
 use crate::api::{NodeControl, convert};
 
-/// A snapshot's database comes in pages, and its digest behind them.
+/// A snapshot is a database, whose size is a multiple of this many bytes, followed by its digest.
 const PAGE: u64 = 512;
 const DIGEST: u64 = 32;
 
-/// How long a client may send nothing of what it has announced.
+/// How long a client may be idle during a snapshot upload.
 pub(in crate::api) const SILENCE: Duration = Duration::from_secs(60);
 
-/// Said of a snapshot whose API servers had another authority.
-const ANOTHERS: &str = "the snapshot is of another cluster: its nodes, tokens and Secrets are that one's, and no client of \
-                        this one would be believed";
+/// The warning for a snapshot whose API servers used a different CA.
+const ANOTHERS: &str = "the snapshot is from another cluster: it contains that cluster's nodes, tokens and Secrets, and no client of this cluster would be trusted";
 
-/// How files end that are not whole yet, behind a number of each call's own.
+/// The file extension of an incomplete upload. It follows a number that is unique to each call.
 const PART: &str = "part";
 static CALLS: AtomicU64 = AtomicU64::new(0);
 
-/// What may be ordered, of leaving and discarding.
+/// Checks that this machine may leave etcd or discard its data, and returns the operation to store.
 pub(in crate::api) async fn leave(
     control: &dyn NodeControl,
     request: v1::EtcdLeaveRequest,
@@ -57,18 +56,20 @@ pub(in crate::api) async fn leave(
         if !request.force {
             let members = control.members_elsewhere().await.map_err(|why| {
                 Status::failed_precondition(format!(
-                    "no other member with a quorum is known to have this data or newer: {why}"
+                    "cannot confirm that another etcd member with quorum has this data or newer data: {why}"
                 ))
             })?;
             match own(&members) {
-                // The others are of before a recovery, as this machine is: their quorum is none to be kept.
+                // Like this machine, the other members predate a recovery, so their quorum need not
+                // be preserved.
                 Some(id) if survey.own == Some(id) && members.iter().any(Member::is_superseded) => {
                 }
                 Some(id) => may_discard(control, &members, id).await?,
                 None if survey.own.is_none() && survey.data != Probe::Absent => {
                     return Err(Status::failed_precondition(format!(
-                        "this machine does not remember which member it is, and none is listed at {}: \
-                         if machinectl etcd members shows that it is none, --force discards its data",
+                        "this machine has no record of its etcd member ID, and no member is \
+                         listed at {}: if machinectl etcd members confirms that it is not a \
+                         member, use --force to discard its data",
                         survey.peer_url
                     )));
                 }
@@ -79,7 +80,7 @@ pub(in crate::api) async fn leave(
     }
     let members = control.members().await.map_err(Status::unavailable)?;
     let id = own(&members).ok_or_else(|| {
-        Status::failed_precondition("this machine is no member of etcd: there is nothing to leave")
+        Status::failed_precondition("this machine is not an etcd member, so it cannot leave etcd")
     })?;
     match removal_refused(&members, id) {
         Some(why) => Err(Status::failed_precondition(why)),
@@ -87,8 +88,8 @@ pub(in crate::api) async fn leave(
     }
 }
 
-/// Whether an open order may be called off. One to leave whose member is out already ends first: its data is still
-/// here, of a member that there is no more, and nothing would set it aside.
+/// Checks that the open etcd operation may be canceled. A leave whose member is already removed
+/// must finish, because nothing else would set the member's stale data aside.
 pub(in crate::api) async fn may_call_off(
     control: &dyn NodeControl,
     ledger: &Ledger,
@@ -102,14 +103,15 @@ pub(in crate::api) async fn may_call_off(
     let out = |members: &Vec<Member>| !members.iter().any(|m| Some(m.id) == survey.own);
     if elsewhere.is_ok_and(|members| out(&members)) {
         Err(Status::failed_precondition(
-            "this machine is just leaving etcd, and its data is not set aside yet: ask again in some seconds",
+            "this machine is leaving etcd and has not set its data aside yet: retry in a few seconds",
         ))
     } else {
         Ok(())
     }
 }
 
-/// The others go on without it, and nobody else is to be away meanwhile.
+/// Checks that etcd keeps its quorum without this member, and takes the maintenance lock so that no
+/// other member goes down meanwhile.
 async fn may_discard(
     control: &dyn NodeControl,
     members: &[Member],
@@ -117,7 +119,7 @@ async fn may_discard(
 ) -> Result<(), Status> {
     match discard_refused(members, id) {
         Some(why) => Err(Status::failed_precondition(format!(
-            "{why}: machinectl etcd leave, then etcd join, takes it out before its data goes"
+            "{why}: run machinectl etcd leave and then etcd join, which removes the member before its data is discarded"
         ))),
         None => control
             .may_go_down(Purpose::Leave)
@@ -126,7 +128,8 @@ async fn may_discard(
     }
 }
 
-/// What a recovery would mean, and why it is refused.
+/// Returns the source of a recovery, with an explanation of its effects and the reason if it is
+/// refused.
 pub(in crate::api) async fn recovery(
     control: &dyn NodeControl,
     ledger: &Ledger,
@@ -144,7 +147,8 @@ pub(in crate::api) async fn recovery(
             .or_else(|| anothers.map(str::to_owned))
             .filter(|_| !wish.force)
     });
-    // Whoever goes back in time has to say so by force, and means no cluster that nobody can use.
+    // `force` does not override this check. Restoring old data always needs `force`, which does not
+    // imply accepting a cluster with unreadable Secrets.
     let locked = locked(control, ledger, &from, wish).await;
     let refused = refused.or_else(|| locked.clone().filter(|_| !wish.without_key));
     let mut explanation = survey.explained(&from);
@@ -158,7 +162,8 @@ pub(in crate::api) async fn recovery(
     Ok((from, response))
 }
 
-/// What old data wants that this machine's config does not have. What cannot be read now is found by who restores it.
+/// Returns a message if the data to restore has Secrets that this machine's keys cannot decrypt.
+/// Data that cannot be read now is checked during the restore.
 async fn locked(
     control: &dyn NodeControl,
     ledger: &Ledger,
@@ -172,11 +177,11 @@ async fn locked(
     let encrypted = match from {
         RecoverySource::Snapshot { .. } => wish.encrypted.iter().map(told).collect(),
         RecoverySource::Aside { order } => control.encrypted_aside(order.clone()).await.ok()?,
-        // Today's keys are those that it was written with.
+        // The current data was written with the current keys.
         RecoverySource::Data => return None,
     };
     let entry = ledger.current()?;
-    // Others read what it keeps.
+    // On an etcd-only machine, other machines' API servers decrypt the data.
     if !entry.bundle.config.role().is_control_plane() {
         return None;
     }
@@ -190,11 +195,11 @@ async fn locked(
 
 fn source(wish: &v1::EtcdRecoverWish) -> Result<RecoverySource, Status> {
     if wish.sha256.is_empty() && wish.bytes != 0 {
-        let why = "a snapshot needs its sha256; without one, bytes is 0 and this machine's own data is taken";
+        let why = "a snapshot upload requires sha256; to recover from this machine's own data, leave sha256 empty and set bytes to 0";
         return Err(Status::invalid_argument(why));
     }
     if !wish.sha256.is_empty() && !wish.set_aside_by.is_empty() {
-        let why = "sha256 names a snapshot, set_aside_by data that is here: leave one of them out";
+        let why = "sha256 (a snapshot) and set_aside_by (data on this machine) cannot both be set";
         return Err(Status::invalid_argument(why));
     }
     if wish.sha256.is_empty() {
@@ -208,26 +213,28 @@ fn source(wish: &v1::EtcdRecoverWish) -> Result<RecoverySource, Status> {
     let sha256 = wish.sha256.clone();
     let hex = |c: char| c.is_ascii_digit() || ('a'..='f').contains(&c);
     if sha256.len() != 64 || !sha256.chars().all(hex) {
-        let why = "sha256 is 64 hexadecimal digits, in small letters";
+        let why = "sha256 must be 64 lower-case hexadecimal digits";
         return Err(Status::invalid_argument(why));
     }
     match wish.bytes % PAGE {
         DIGEST if wish.bytes > DIGEST => Ok(RecoverySource::Snapshot { sha256 }),
         _ => Err(Status::invalid_argument(format!(
-            "a file of {} bytes is no snapshot: pages of {PAGE} bytes and a digest of {DIGEST}",
+            "a file of {} bytes is not an etcd snapshot, which consists of {PAGE}-byte pages and a {DIGEST}-byte digest",
             wish.bytes
         ))),
     }
 }
 
-/// Takes a snapshot in, whole and checked twice: by the digest that was told, and by its own.
+/// Receives and stores a snapshot, after verifying both the announced SHA-256 and the snapshot's
+/// own trailing digest.
 pub(in crate::api) async fn receive(
     ledger: &Ledger,
     wish: &v1::EtcdRecoverWish,
     parts: impl Stream<Item = Result<v1::EtcdRecoverRequest, Status>>,
 ) -> Result<(), Status> {
     let path = ledger.etcd_snapshot(&wish.sha256);
-    // One whose client is gone may be waited for still, while the same is sent again.
+    // Use a unique file name: a call whose client has vanished may still be waiting while the same
+    // snapshot is sent again.
     let call = CALLS.fetch_add(1, Ordering::Relaxed);
     let part = Unfinished(path.with_extension(format!("{call}.{PART}")));
     write(&part.0, wish, parts).await?;
@@ -236,10 +243,11 @@ pub(in crate::api) async fn receive(
         Some(folder) => machine_node::durable::sync(folder),
         None => Ok(()),
     });
-    synced.map_err(|e| Status::internal(format!("cannot keep the snapshot: {e}")))
+    synced.map_err(|e| Status::internal(format!("cannot store the etcd snapshot: {e}")))
 }
 
-/// What has come so far, with every Secret in it: gone with the call, also with one whose client hangs up.
+/// A partial upload. It contains every Secret, so it is deleted when the call ends, even if the
+/// client disconnects.
 struct Unfinished(PathBuf);
 
 impl Drop for Unfinished {
@@ -253,7 +261,7 @@ async fn write(
     wish: &v1::EtcdRecoverWish,
     parts: impl Stream<Item = Result<v1::EtcdRecoverRequest, Status>>,
 ) -> Result<(), Status> {
-    let failed = |e: std::io::Error| Status::internal(format!("cannot write the snapshot: {e}"));
+    let failed = |e: std::io::Error| Status::internal(format!("cannot write the etcd snapshot: {e}"));
     let _ = tokio::fs::remove_file(path).await;
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
@@ -262,14 +270,14 @@ async fn write(
     let mut own = Vec::new();
     let mut parts = std::pin::pin!(parts);
     let silent = |_| {
-        let why = format!("nothing of the snapshot came for {} s", SILENCE.as_secs());
+        let why = format!("no snapshot data was received for {} s", SILENCE.as_secs());
         Status::deadline_exceeded(why)
     };
     while let Some(part) = timeout(SILENCE, parts.next()).await.map_err(silent)? {
         let Some(Part::Blob(blob)) = part?.part else {
-            return Err(Status::invalid_argument("only the first message is a wish"));
+            return Err(Status::invalid_argument("only the first message may contain the recovery options; later messages must contain snapshot data"));
         };
-        // Where the database ends, its digest begins.
+        // Split the chunk where the database ends and its digest starts.
         let left = (wish.bytes - DIGEST).saturating_sub(size);
         let split = usize::try_from(left).unwrap_or(usize::MAX).min(blob.len());
         size += blob.len() as u64;
@@ -285,7 +293,7 @@ async fn write(
     let told = data_encoding::HEXLOWER.encode(&whole.finalize());
     if size != wish.bytes || told != wish.sha256 || own[..] != data.finalize()[..] {
         return Err(Status::invalid_argument(format!(
-            "the {size} bytes that came are not the snapshot that was told; nothing is done"
+            "the {size} bytes received do not match the snapshot's size or checksum; nothing was changed"
         )));
     }
     file.sync_all().await.map_err(failed)

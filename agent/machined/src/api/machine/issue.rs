@@ -1,4 +1,4 @@
-//! What the machine signs for others.
+//! Handlers for the calls that issue certificates: `Kubeconfig` and `SignCertificate`.
 
 use std::time::{Instant, SystemTime};
 
@@ -17,7 +17,7 @@ impl Machine {
         lifetime: u32,
     ) -> RpcResult<v1::KubeconfigResponse> {
         let current = self.parts.ledger.current();
-        let current = current.ok_or_else(|| Status::failed_precondition("no config"))?;
+        let current = current.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
         let make = move || kubeconfig::make(&current.bundle, lifetime, SystemTime::now());
         let result = document::blocking(make).await?;
         let seconds = kubeconfig::lifetime(lifetime).as_secs();
@@ -33,13 +33,13 @@ impl Machine {
         request: v1::SignCertificateRequest,
     ) -> RpcResult<v1::SignCertificateResponse> {
         let current = self.parts.ledger.current();
-        let current = current.ok_or_else(|| Status::failed_precondition("no config"))?;
+        let current = current.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
         let record = Record::new(&peer, "SignCertificate").object(request.purpose().as_str_name());
         let bootstrapping = self.parts.ledger.bootstrapping();
         let name = peer.by();
         if !self.signed.take(&name, Instant::now()) {
             let status = Status::resource_exhausted(
-                "this machine was signed many certificates lately: ask again in ten minutes",
+                "the calling machine has requested too many certificates recently: retry in ten minutes",
             );
             self.parts.audit.refuse(record.refused(&status)).await;
             return Err(status);
@@ -63,7 +63,8 @@ impl Machine {
             )
         };
         let result = document::blocking(sign).await?;
-        // Too early is no news: whoever is to join asks every few seconds until it is time.
+        // Do not count or audit a request that came too early. A joining machine retries every few
+        // seconds until the cluster is ready.
         if let Err(early) = &result
             && early.code() == Code::Unavailable
         {

@@ -1,4 +1,5 @@
-//! What the API has etcd's cluster do, written down.
+//! Handlers for the calls that change etcd's membership or state. Each change is recorded in the
+//! audit log.
 
 use std::sync::Arc;
 
@@ -15,15 +16,16 @@ use crate::api::peer::Peer;
 use crate::api::{complete, convert, document, etcd};
 
 impl Machine {
-    /// Whether the cluster's etcd is looked after here, or on machines like this one.
+    /// Fails with a hint if the cluster's etcd is external, or runs on dedicated machines that do
+    /// not include this one.
     pub(super) fn own_etcd(&self) -> Result<(), Status> {
         let current = self.parts.ledger.current();
         if let Some(config) = current.as_ref().map(|c| &c.bundle.config)
             && let Some(members) = config.etcd_members().filter(|_| !config.has_etcd_member())
         {
             let at: Vec<_> = members.iter().map(ToString::to_string).collect();
-            let message = "etcd is on machines of its own, and this is none of them".to_owned();
-            let hint = format!("ask one of them: {}", at.join(", "));
+            let message = "etcd runs on dedicated machines, and this machine is not one of them".to_owned();
+            let hint = format!("send the request to one of the etcd machines: {}", at.join(", "));
             return Err(convert::conflict("cluster.etcd.members", message, &hint));
         }
         let external = current
@@ -33,8 +35,8 @@ impl Machine {
             return Ok(());
         };
         let urls: Vec<_> = endpoints.iter().map(Endpoint::url).collect();
-        let message = "etcd is external: no machine of this cluster has a member".to_owned();
-        let hint = format!("ask those who run it at {}", urls.join(", "));
+        let message = "etcd is external: no machine in this cluster runs an etcd member".to_owned();
+        let hint = format!("contact the operators of the external etcd at {}", urls.join(", "));
         Err(convert::conflict("cluster.etcd.external", message, &hint))
     }
 
@@ -128,8 +130,8 @@ impl Machine {
         Ok(Response::new(v1::EtcdJoinResponse {}))
     }
 
-    /// Everything is asked, and the snapshot is whole, before the order is there; before the order is
-    /// there nothing is done.
+    /// Runs all checks and receives the whole snapshot before it stores the recovery operation.
+    /// Nothing is changed until the operation is stored.
     pub(super) async fn recover(
         &self,
         peer: Peer,
@@ -137,11 +139,11 @@ impl Machine {
     ) -> RpcResult<v1::EtcdRecoverResponse> {
         let first = tokio::time::timeout(etcd::orders::SILENCE, parts.message()).await;
         let first = first.map_err(|_| {
-            Status::deadline_exceeded("recover etcd: the wish has not come within a minute")
+            Status::deadline_exceeded("cannot recover etcd: the client did not send the recovery options within a minute")
         })?;
         let first = first?.and_then(|first| first.part);
         let Some(Part::Wish(wish)) = first else {
-            return Err(Status::invalid_argument("the first message is the wish"));
+            return Err(Status::invalid_argument("the first message must contain the recovery options (the wish field)"));
         };
         let asked = async {
             self.own_etcd()?;
@@ -162,7 +164,8 @@ impl Machine {
             let (from, explained) = asked?;
             if matches!(from, RecoverySource::Snapshot { .. }) {
                 etcd::orders::receive(&self.parts.ledger, &wish, parts).await?;
-                // It may have taken minutes, and somebody else may have recovered the cluster meanwhile.
+                // Check again: the upload may have taken minutes, and someone else may have
+                // recovered the cluster meanwhile.
                 let control = &*self.parts.control;
                 let again = etcd::orders::recovery(control, &self.parts.ledger, &wish);
                 let (_, again) = again.await?;
@@ -192,13 +195,13 @@ impl Machine {
         let current = self.parts.ledger.current();
         if !current.is_some_and(|entry| entry.bundle.config.has_etcd_member()) {
             return Err(Status::failed_precondition(
-                "this machine is to have no member of etcd",
+                "this machine is not configured to run an etcd member",
             ));
         }
         let (ledger, by) = (Arc::clone(&self.parts.ledger), peer.by());
         let order = document::blocking(move || ledger.order_etcd(order, &by)).await?;
         let order = order.map_err(|e| convert::ledger(&e))?;
-        let event = format!("ordered by {}", peer.by());
+        let event = format!("requested by {}", peer.by());
         self.parts.board.emit("order", order.clone(), event);
         self.parts.wake.wake();
         Ok(order)

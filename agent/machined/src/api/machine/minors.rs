@@ -1,4 +1,5 @@
-//! Minors of Kubernetes and etcd: told, and raised. A raise is a word in the ledger, which the loop carries out.
+//! Handlers that report and upgrade the minor versions of Kubernetes and etcd. An upgrade is stored
+//! in the ledger and carried out by the reconciler.
 
 use machine_config::{KubernetesVersion, problems_with};
 use machine_node::boot;
@@ -48,9 +49,10 @@ impl Machine {
         let (ledger, control) = (&self.parts.ledger, &self.parts.control);
         let entry = ledger
             .current()
-            .ok_or_else(|| Status::failed_precondition("there is no config"))?;
+            .ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
         let (config, mut answer) = (&entry.bundle.config, v1::RaiseMinorResponse::default());
-        // Nothing is to do where it is there, or has no such part.
+        // There is nothing to do if the component already has this minor version or does not run on
+        // this machine.
         let Some(from) = raise.part.of(config).filter(|from| *from < raise.minor) else {
             return Ok(answer);
         };
@@ -73,10 +75,10 @@ impl Machine {
                 .map_err(Status::unavailable)?
             {
                 Ok(true) => {}
-                Ok(false) => "etcd's data is being copied".clone_into(&mut answer.waits),
+                Ok(false) => "waiting for the pre-upgrade etcd backup".clone_into(&mut answer.waits),
                 Err(why) => answer
                     .refused
-                    .push(format!("etcd's data was not copied: {why}")),
+                    .push(format!("the pre-upgrade etcd backup failed: {why}")),
             }
         }
         if mode == v1::RaiseMode::Raise && answer == v1::RaiseMinorResponse::default() {
@@ -85,7 +87,8 @@ impl Machine {
         Ok(answer)
     }
 
-    /// Of the config and of the cluster. Of a minor that this agent has not heard of, the config says nothing.
+    /// Returns the preflight failures of the config and of the cluster. The config is not checked
+    /// against a minor version that this agent does not know.
     async fn objections(
         &self,
         entry: &Entry,
@@ -113,17 +116,18 @@ impl Machine {
         Ok(found)
     }
 
-    /// What goes back by itself must not find a later minor.
+    /// Fails while a trial or an operation is in progress. An automatic rollback must not find a
+    /// newer minor version than it left.
     fn is_steady(&self) -> Result<(), &'static str> {
         let (ledger, system) = (&self.parts.ledger, self.parts.control.system());
         match () {
             () if system.on_trial || system.trying().is_some() => {
-                Err("this machine has yet to prove itself with what it was started with")
+                Err("this machine is still waiting for its post-upgrade health checks")
             }
-            () if ledger.pending_try().is_some() => Err("a config is being tried here"),
-            () if self.parts.orders.open().is_some() => Err("this machine goes down"),
+            () if ledger.pending_try().is_some() => Err("this machine has an unconfirmed config in try mode"),
+            () if self.parts.orders.open().is_some() => Err("this machine is about to reboot or shut down"),
             () if ledger.pins().tries_api_server() => {
-                Err("its API server has yet to be ready with its last minor")
+                Err("this machine's API server is not ready yet after its last minor version upgrade")
             }
             () => Ok(()),
         }
@@ -161,7 +165,7 @@ impl Machine {
         self.parts.board.emit(
             "upgrade",
             raise.to_string(),
-            format!("is ordered by {}", peer.by()),
+            format!("upgrade requested by {}", peer.by()),
         );
         self.parts.wake.wake();
         if raise.part == Part::Kubelet {
@@ -172,11 +176,11 @@ impl Machine {
 }
 
 fn asked(request: &v1::RaiseMinorRequest) -> Result<(Raise, v1::RaiseMode), String> {
-    let part = request.part.parse().map_err(|why| format!("part: {why}"))?;
+    let part = request.part.parse().map_err(|why| format!("invalid value for part: {why}"))?;
     let minor = u8::try_from(request.minor)
-        .map_err(|_| format!("minor is {}, more than {}", request.minor, u8::MAX))?;
+        .map_err(|_| format!("minor is {}, but the maximum is {}", request.minor, u8::MAX))?;
     match request.mode() {
-        v1::RaiseMode::Unspecified => Err("mode: ASK, PREPARE or RAISE".to_owned()),
+        v1::RaiseMode::Unspecified => Err("mode must be ASK, PREPARE or RAISE".to_owned()),
         mode => Ok((
             Raise {
                 part,

@@ -1,4 +1,5 @@
-//! Orders to go down are checked, written down and answered here. The loop carries them out.
+//! Validates, stores and cancels the operations that take a machine down: reboot, shutdown, upgrade
+//! and reset. The reconciler carries them out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use super::Machine;
 use crate::api::audit::Record;
 use crate::api::peer::Peer;
 
-/// The longest that a forced order tries to take the maintenance lock.
+/// How long a forced operation tries to take the maintenance lock.
 const FORCED: Duration = Duration::from_secs(2);
 
-/// Seconds that pods are given where the order names none, and at most.
+/// The default and the maximum drain timeout, in seconds.
 const DRAIN: (u32, u32) = (60, 3600);
 
 /// The upper limit of `budget_seconds` and `max_grace_seconds`.
@@ -48,7 +49,7 @@ pub(super) fn order(
         ("max_grace", max_grace_seconds, DAY),
     ] {
         if seconds > most {
-            let why = format!("{field}_seconds is {seconds}, more than {most}");
+            let why = format!("{field}_seconds is {seconds}, but the maximum is {most}");
             return Err(Status::invalid_argument(why));
         }
     }
@@ -66,23 +67,26 @@ pub(super) fn order(
     })
 }
 
-/// Why an order is refused while this one is open.
+/// Returns the error message for a request that is refused because the operation `id` is in
+/// progress.
 pub(super) fn busy(id: &str) -> String {
     let force = if id.starts_with(MachineVerb::Reset(Wipe::default()).word()) {
         "A forced reboot or shutdown only delays a reset until the next boot"
     } else {
-        "--force replaces it"
+        "--force replaces the running operation"
     };
-    format!("{id} is being carried out: machinectl cancel cancels it. {force}")
+    format!("operation {id} is in progress; cancel it with machinectl cancel. {force}")
 }
 
 impl Machine {
-    /// The id of the order, unless it is refused.
+    /// Stores an operation and returns its ID. Fails if the machine may not go down or another
+    /// operation is in progress.
     pub(super) async fn give(&self, record: Record, order: MachineOrder) -> Result<String, Status> {
         let (parts, force, purpose) = (&self.parts, order.force, order.verb.purpose());
         let given = async {
             let _asking = parts.orders.asking();
-            // A member that leaves has been asked whether it may: the others need a smaller quorum then.
+            // A member that leaves etcd has already had its own check, because the remaining
+            // members need a smaller quorum.
             if !force && !order.verb.leaves() && parts.orders.open().is_none() {
                 parts.control.may_go_down(purpose).await?;
             }
@@ -93,7 +97,8 @@ impl Machine {
         if let (true, Ok(id)) = (force, given.clone()) {
             let control = Arc::clone(&parts.control);
             tokio::spawn(async move {
-                // It has the lock if it can. A failure to go down is an event.
+                // Take the lock if possible, but go down regardless. A failure to go down is
+                // reported as an event.
                 let _ = tokio::time::timeout(FORCED, control.may_go_down(purpose)).await;
                 let _ = control.go_down(id).await;
             });
@@ -101,15 +106,15 @@ impl Machine {
         self.noted(record, given).await
     }
 
-    /// Calls off the order of this id, or without one whichever is open.
+    /// Cancels the operation with this ID, or the open operation if `id` is empty.
     pub(super) async fn cancel(&self, peer: &Peer, id: &str) -> Result<String, Status> {
         let called_off = match self.parts.orders.open() {
-            None => Err("no reboot, shutdown, upgrade or reset is open".to_owned()),
+            None => Err("no reboot, shutdown, upgrade or reset is in progress".to_owned()),
             Some(open) if !id.is_empty() && open.id != id => {
-                Err(format!("that order is not open: {} is", open.id))
+                Err(format!("cannot cancel operation {id}: the operation in progress is {}", open.id))
             }
             Some(open) => {
-                let why = format!("{} has asked for that", peer.by());
+                let why = format!("{} requested the cancellation", peer.by());
                 self.parts
                     .control
                     .call_off(open.id.clone(), why)
@@ -121,7 +126,8 @@ impl Machine {
             .await
     }
 
-    /// It holds also where the audit log cannot be written: it may be what frees a full disk.
+    /// Writes the result to the audit log. The operation stands even if that write fails, because
+    /// it may be what frees a full disk.
     pub(super) async fn noted(
         &self,
         record: Record,

@@ -1,4 +1,5 @@
-//! A reset: all that speaks against it is asked before there is an order.
+//! Handlers for `Reset` and `DeleteNode`. All preflight checks run before the reset operation is
+//! stored.
 
 use machine_node::ledger::OrderState;
 use machine_plan::machine_order::MachineVerb;
@@ -12,7 +13,7 @@ use super::{Machine, power};
 use crate::api::audit::Record;
 use crate::api::peer::Peer;
 
-/// Disks that one request may name.
+/// The maximum number of disks that one request may name.
 const DISKS: usize = 256;
 
 impl Machine {
@@ -26,16 +27,16 @@ impl Machine {
             v1::ResetScope::Etcd => Scope::Etcd,
             v1::ResetScope::Everything => Scope::Everything,
             v1::ResetScope::Unspecified => {
-                return Err(Status::invalid_argument("scope: STATE, ETCD or EVERYTHING"));
+                return Err(Status::invalid_argument("scope must be STATE, ETCD or EVERYTHING"));
             }
         };
         if asked.disks.len() > DISKS {
             return Err(Status::invalid_argument(format!(
-                "disks: more than {DISKS}"
+                "the request names more than {DISKS} disks"
             )));
         }
         let entry = self.parts.ledger.current();
-        let entry = entry.ok_or_else(|| Status::failed_precondition("there is no config"))?;
+        let entry = entry.ok_or_else(|| Status::failed_precondition("this machine has no config"))?;
         let (config, control) = (&entry.bundle.config, &self.parts.control);
         let storage = control.storage(config.clone()).await;
         let mut loss = loss(&storage, scope, &asked.disks);
@@ -44,7 +45,7 @@ impl Machine {
         match &asked.confirmed {
             Some(confirmed) => loss.require_confirmed(&confirmed.ids),
             None if asked.dry_run || ids.is_empty() => {}
-            None => loss.warnings.push("the request has no confirmed list of disks: the disks that are attached now are wiped".to_owned()),
+            None => loss.warnings.push("the request has no confirmed list of disks, so the disks that are attached now will be wiped".to_owned()),
         }
         let how = power::DrainOptions {
             drain_seconds: asked.drain_seconds,
@@ -61,15 +62,15 @@ impl Machine {
             disks: Some(v1::DiskList { ids }),
             ..Default::default()
         };
-        // The version that it may go back to might not know how to wipe.
+        // The version that the machine might roll back to may not support wiping.
         if control.system().trying().is_some() {
             answer
                 .refused
-                .push("this version has yet to prove itself: ask again in some minutes".to_owned());
+                .push("this OS version has not passed its post-upgrade health checks yet: retry in a few minutes".to_owned());
         }
         if self.upgrades.try_lock().is_err() {
             answer.refused.push(
-                "a release is being written to the disk: ask again when it is done".to_owned(),
+                "a release is being written to the disk: retry when that has finished".to_owned(),
             );
         }
         let other = self
@@ -87,7 +88,7 @@ impl Machine {
         }
         if config.has_etcd_member() {
             match (leaves, asked.force) {
-                (true, true) => answer.kept.push(format!("its entry among etcd's members, if the cluster lives on: machinectl etcd remove {name}")),
+                (true, true) => answer.kept.push(format!("this machine's entry in the etcd member list; if the cluster stays in use, remove it with machinectl etcd remove {name}")),
                 (true, false) => answer.lost.push(format!("etcd member {name}")),
                 (false, _) => {}
             }
@@ -108,7 +109,8 @@ impl Machine {
         Ok(answer)
     }
 
-    /// Why this machine's member may not leave, or not be away.
+    /// Returns the reasons why this machine's etcd member may not leave the cluster or, if `leaves`
+    /// is false, may not go down.
     async fn etcd_refuses(&self, leaves: bool) -> Result<Vec<String>, String> {
         let control = &self.parts.control;
         let (survey, members) = futures_util::join!(control.survey(), control.members());
@@ -122,9 +124,9 @@ impl Machine {
             {
                 return Ok(Vec::new());
             }
-            // One that was removed hears it from the others.
+            // A member that was already removed can learn that only from the other members.
             Err(why) => control.members_elsewhere().await.map_err(|_| {
-                format!("cannot leave etcd: {why}; if the cluster is gone, --force does not ask it")
+                format!("cannot leave etcd: {why}; if the cluster no longer exists, use --force to skip this step")
             })?,
         };
         let is = |m: &&Member| Some(m.id) == survey.own || m.peer_urls.contains(&survey.peer_url);
@@ -132,11 +134,11 @@ impl Machine {
             return Ok(Vec::new());
         };
         let quorum = match leaves {
-            true if members.len() == 1 => Some("this is etcd's last member, and the cluster ends with it: machinectl etcd snapshot keeps its data, and --force resets it".to_owned()),
+            true if members.len() == 1 => Some("this is the last etcd member, so the reset destroys the cluster: save its data with machinectl etcd snapshot, and reset it with --force".to_owned()),
             true => removal_refused(&members, own.id),
             false => machine_plan::membership::absence_refused(&members, own.id),
         };
-        // Where it cannot be read now, the order waits for it.
+        // If the lock cannot be read now, the operation waits for it later.
         let lock = control.lock_holder().await.ok().flatten();
         let lock = lock
             .filter(|lock| lock.member != own.id && members.iter().any(|m| m.id == lock.member));
@@ -154,7 +156,7 @@ impl Machine {
         let name: machine_config::Hostname = asked
             .name
             .parse()
-            .map_err(|_| Status::invalid_argument("name: it is no node's"))?;
+            .map_err(|_| Status::invalid_argument("name is not a valid node name"))?;
         let record = Record::new(peer, "DeleteNode").object(format!("node {name}"));
         let deleted = self
             .parts

@@ -1,4 +1,4 @@
-//! What a configured machine serves at its one port.
+//! Builds the routes that a configured machine serves on its API port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +17,24 @@ use crate::api::limited::Limited;
 use crate::api::rollout::Rollouts;
 use crate::api::{Parts, metrics};
 
-/// Streams at once, over all connections: each of logs is a process. Those of events are counted for themselves, so
-/// that who may only look keeps nobody from logs and snapshots.
+/// The maximum number of concurrent streams across all connections; each log stream is a process.
+/// Event streams have a separate limit of the same size, so that readers cannot block logs and
+/// snapshots.
 pub(super) const STREAMS: usize = 24;
 
-/// Bytes of a message, but for what admins send: configs, files and orders.
+/// The maximum message size, in bytes, except for admin calls, which carry configs, files and
+/// operations.
 const SHORT: usize = 16 << 10;
 
-/// Certificates that one machine is signed: a worker needs three at each start, and two a day. Each is a line of the audit log, which one
-/// machine must not push out.
+/// The rate limit for certificates issued to one machine. A worker needs three at each start and
+/// two per day. Each adds an audit log entry, and one machine must not flood that log.
 const SIGNED: Rate = Rate {
     burst: 60.0,
     pause: Duration::from_secs(600),
 };
 
-/// Everything a configured machine serves.
+/// Builds the routes of a configured machine: the machine and rollout services, metrics, health and
+/// reflection.
 pub(in crate::api) async fn routes(parts: Parts, stop: &CancellationToken) -> Routes {
     let places = || Arc::new(Semaphore::new(STREAMS));
     let metrics = metrics::routes(Arc::clone(&parts.board));
@@ -76,8 +79,8 @@ pub(in crate::api) async fn routes(parts: Parts, stop: &CancellationToken) -> Ro
     match reflection {
         Ok(reflection) => routes.add_service(reflection.max_decoding_message_size(SHORT)),
         Err(error) => {
-            // A convenience for explorers; the API works without it.
-            tracing::error!("no gRPC reflection: {error}");
+            // Reflection is only a convenience for tools; the API works without it.
+            tracing::error!("cannot enable gRPC reflection: {error}");
             routes
         }
     }

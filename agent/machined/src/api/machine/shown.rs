@@ -1,30 +1,32 @@
-//! Intermediates of a look, as callers see them. Their digests tell which contents are the same; as they are, weak passwords could be tried
-//! out by them. So they are shown by a key that nobody has.
+//! Masks the digests in a reconcile pass's intermediate values before they are returned to callers.
+//!
+//! Digests show which contents are equal, but plain digests would let a caller guess weak
+//! passwords. They are therefore hashed again with a secret random key.
 
 use machine_plan::digest::digest;
 use serde::Serialize;
 use serde_json::Value;
 use tonic::Status;
 
-/// Digests of what is no secret, and which people compare.
+/// Fields with digests of public data, which users compare. These are not masked.
 const PUBLIC: [&str; 2] = ["sha256", "spki_sha256"];
 
-/// In hexadecimal digits.
+/// The length of a SHA-256 digest in hexadecimal digits.
 const LENGTH: usize = 64;
 
-/// Another key in each run of the agent.
+/// Masks digests with a random key that is different in each run of the agent.
 pub struct Shown([u8; 32]);
 
 impl Shown {
-    /// With a new key.
+    /// Creates a digest masker with a new random key.
     pub fn new() -> Self {
         Self(rand::random())
     }
 
-    /// As JSON.
+    /// Serializes a value as JSON, with its digests masked.
     pub fn json<T: Serialize>(&self, value: Option<&T>) -> Result<String, Status> {
         let failed =
-            |e: serde_json::Error| Status::internal(format!("write the intermediate as JSON: {e}"));
+            |e: serde_json::Error| Status::internal(format!("cannot serialize the inspected value as JSON: {e}"));
         let mut value = serde_json::to_value(value).map_err(failed)?;
         self.veil(&mut value);
         serde_json::to_string(&value).map_err(failed)

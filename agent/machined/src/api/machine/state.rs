@@ -1,4 +1,4 @@
-//! What the machine is, and how.
+//! Builds the responses to the `Version`, `Status` and `Inspect` calls.
 
 use machine_config::MachineConfig;
 use machine_node::conditions::Kind;
@@ -50,7 +50,8 @@ impl Machine {
             hostname: config.map(|c| c.hostname().to_string()).unwrap_or_default(),
             role: config.map(|c| c.role().to_string()).unwrap_or_default(),
             generation,
-            // A generation that no look has seen yet is not in effect, and an order neither.
+            // The machine is not settled until a reconcile pass has seen the current generation and
+            // no operation is open.
             settled: status.settled
                 && status.generation == generation
                 && order.is_none()
@@ -84,7 +85,7 @@ impl Machine {
         }
     }
 
-    /// What it changes.
+    /// Describes the changes that will take effect at the next boot.
     fn next_boot(&self, generation: u64, config: Option<&MachineConfig>) -> Vec<String> {
         let ledger = &self.parts.ledger;
         let waits =
@@ -92,7 +93,7 @@ impl Machine {
         let staged = ledger.list().into_iter().rfind(waits);
         let staged = staged.map(|(staged, _)| {
             format!(
-                "generation {}, which is staged, takes the place of {generation}",
+                "staged generation {} replaces generation {generation}",
                 staged.number
             )
         });
@@ -107,7 +108,7 @@ impl Machine {
             arguments: &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
             memory: facts::memory(),
         };
-        // What cannot be had is no matter of a boot.
+        // Leave out settings that the kernel has rejected, because a reboot will not apply them.
         let conditions = self.parts.board.conditions();
         let refused = |one: &UntilBoot| {
             let mut refused = conditions.iter().filter(|c| c.kind == Kind::KernelRefused);
@@ -118,7 +119,8 @@ impl Machine {
         staged.into_iter().chain(kept).collect()
     }
 
-    /// Conditions quote logs, and those who may only look see them.
+    /// Removes secrets from the log lines that conditions quote, because the reader role can see
+    /// conditions.
     fn without_secrets(&self, mut conditions: Vec<v1::Condition>) -> Vec<v1::Condition> {
         let quotes = conditions.iter().any(|condition| !condition.log.is_empty());
         let scrubber = logs::scrubber(&self.parts.ledger, quotes);
@@ -131,7 +133,7 @@ impl Machine {
         conditions
     }
 
-    /// An intermediate of the last look, as JSON.
+    /// Returns the observed state, desired state or plan of the last reconcile pass, as JSON.
     pub(super) fn inspected(&self, what: i32) -> Result<String, Status> {
         let last = self.parts.board.intermediates();
         let last = last.as_deref();
@@ -140,7 +142,7 @@ impl Machine {
             Ok(v1::Intermediate::Desired) => self.shown.json(last.map(|l| &*l.desired)),
             Ok(v1::Intermediate::Plan) => self.shown.json(last.map(|l| &l.plan)),
             Ok(v1::Intermediate::Unspecified) | Err(_) => {
-                Err(Status::invalid_argument("what: OBSERVED, DESIRED or PLAN"))
+                Err(Status::invalid_argument("the field \"what\" must be OBSERVED, DESIRED or PLAN"))
             }
         }
     }

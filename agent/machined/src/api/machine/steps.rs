@@ -1,4 +1,5 @@
-//! What several calls do alike, and the longer ones' steps.
+//! Helpers shared by the machine service's handlers: audit logging, stream limits, and the
+//! bootstrap and restart logic.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::api::audit::Record;
 use crate::api::peer::Peer;
 use crate::api::{convert, document, logs};
 
-/// This agent's own unit: a restart ends the call that asks for it.
+/// The agent's own unit. Restarting it ends the call that requested the restart.
 const AGENT: &str = "machined.service";
 
 impl Machine {
@@ -28,7 +29,8 @@ impl Machine {
         self.parts.wake.wake();
     }
 
-    /// The result, once it is in the audit log.
+    /// Writes a call's result to the audit log and returns the result. A successful call fails if
+    /// its entry cannot be written.
     pub(super) async fn written_down<T>(
         &self,
         record: Record,
@@ -57,11 +59,12 @@ impl Machine {
         let current = ledger.current();
         if !current.is_some_and(|entry| entry.bundle.config.role().holds_keys()) {
             return Err(Status::failed_precondition(
-                "a worker cannot begin a cluster: order it on a control plane machine",
+                "a worker cannot bootstrap a cluster: send the request to a control plane machine",
             ));
         }
         let before = ledger.bootstrap_order().map_err(|e| convert::ledger(&e))?;
-        // A repeated order finds its own data here; only a first one must find none.
+        // Only the first request requires that no cluster data exists. A repeated request would
+        // find its own data.
         if !before.is_some_and(|order| order.state == OrderState::Ordered) {
             self.parts
                 .control
@@ -75,7 +78,7 @@ impl Machine {
             .map_err(|e| convert::ledger(&e))?;
         self.parts
             .board
-            .emit("order", order.clone(), format!("ordered by {by}"));
+            .emit("order", order.clone(), format!("requested by {by}"));
         self.parts.wake.wake();
         Ok(order)
     }
@@ -90,8 +93,8 @@ impl Machine {
             self.parts.audit.note(record.refused(&status)).await;
             return Err(status);
         }
-        // Before, as one of them is this agent; and done even if it cannot be written down, as
-        // it may be what frees a full disk.
+        // Log first, because the service may be this agent. Restart even if logging fails, because
+        // the restart may be what frees a full disk.
         self.parts.audit.note(record.clone()).await;
         let control = Arc::clone(&self.parts.control);
         if name == AGENT {
@@ -123,12 +126,13 @@ impl Machine {
         }
         let names: Vec<_> = known.into_iter().map(|service| service.name).collect();
         Err(Status::not_found(format!(
-            "{name} is not one of {}",
+            "{name} is not a service that the agent manages; the services are: {}",
             names.join(", ")
         )))
     }
 
-    /// Whether there is a log of this name: silence would look like a unit that has nothing to say.
+    /// Fails if this machine has no log for the unit. An empty response would look like a unit that
+    /// has logged nothing.
     pub(super) async fn has_log(&self, unit: &str) -> Result<(), Status> {
         let parts = &self.parts;
         let current = parts.ledger.current();
@@ -136,7 +140,7 @@ impl Machine {
         if let Some(why) = config.and_then(|config| logs::is_pod(config, unit)) {
             return Err(Status::not_found(why));
         }
-        // One of an earlier boot, or that was started once, has left its lines.
+        // A unit from an earlier boot, or one that ran only once, may still have journal entries.
         if parts.control.has_unit(unit.to_owned()).await || parts.journal.knows(unit).await {
             return Ok(());
         }
@@ -146,7 +150,7 @@ impl Machine {
             .map(|one| one.name.trim_end_matches(".service"));
         let names: Vec<_> = names.collect();
         Err(Status::not_found(format!(
-            "there is no {unit} on this machine; among those with a log are {}",
+            "this machine has no unit {unit}; units with logs include: {}",
             names.join(", ")
         )))
     }
@@ -158,12 +162,13 @@ impl Machine {
         self.open(&self.streams, items, None)
     }
 
-    /// The same for what is worth nothing in part: where this agent ends first, that is said.
+    /// Returns a stream that is useless if incomplete. If the agent stops first, the stream ends
+    /// with an error.
     pub(super) fn whole<T: Send + 'static>(
         &self,
         items: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> RpcResult<BoxStream<'static, Result<T, Status>>> {
-        let why = "this machine's agent ends, and this with it: ask again";
+        let why = "the stream was interrupted because this machine's agent is stopping: retry the request";
         self.open(&self.streams, items, Some(Status::unavailable(why)))
     }
 
@@ -174,7 +179,7 @@ impl Machine {
         cut: Option<Status>,
     ) -> RpcResult<BoxStream<'static, Result<T, Status>>> {
         let place = Arc::clone(places).try_acquire_owned().map_err(|_| {
-            Status::resource_exhausted(format!("{STREAMS} streams are open: close one"))
+            Status::resource_exhausted(format!("the limit of {STREAMS} open streams is reached: close a stream and retry"))
         })?;
         let items = until(&self.stop, items, cut).map(move |item| {
             let _held = &place;
@@ -184,7 +189,7 @@ impl Machine {
     }
 }
 
-/// Items until this agent ends. If it does before they do, `cut` is the last.
+/// Yields items until the agent stops. If the agent stops first, `on_shutdown` is the last item.
 fn until<T: Send + 'static>(
     stop: &CancellationToken,
     items: impl Stream<Item = Result<T, Status>> + Send + 'static,

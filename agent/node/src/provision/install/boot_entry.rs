@@ -1,5 +1,5 @@
-//! What the firmware remembers of an installed disk. It helps, and nothing depends on it: firmware that forgets finds the
-//! boot loader by its usual name.
+//! Manages the UEFI boot entry of an installed disk. The entry is optional: firmware that loses it
+//! finds the boot loader at the default path.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,24 +13,26 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use crate::host::firmware::{SENT, VARIABLES};
 use crate::host::programs;
 
-/// Firmware may take its time to write.
+/// Timeout for `efibootmgr`. Firmware can be slow to write variables.
 const ASKED: Duration = Duration::from_secs(60);
 
-/// What the entry is called in the firmware's menu.
+/// The name of the entry in the firmware's boot menu.
 const LABEL: &str = "machined";
 
-/// Kept over restarts, for the operating system too.
+/// EFI variable attributes: non-volatile, with boot service and runtime access.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 
-/// How often the disk is tried that has not run the machine: firmware that does not listen would start the medium for ever.
+/// The maximum number of attempts to boot a disk that does not come up. Without a limit, firmware
+/// that ignores `BootNext` would boot the installer image forever.
 const TRIES: u8 = 3;
 
-/// Where an ext4 file system says when it was mounted, when written and how often mounted: other bytes after each start.
+/// Offset of the mount time, write time and mount count in an ext4 superblock. These bytes change
+/// with every boot.
 const MOUNTS: u64 = 1024 + 0x2c;
 
 type Mounts = [u8; 10];
 
-/// Has the firmware start this disk first, from now on.
+/// Puts this disk first in the firmware's boot order.
 pub async fn prefer(disk: &Path) -> anyhow::Result<()> {
     if !Path::new(VARIABLES).exists() {
         return Ok(());
@@ -56,7 +58,8 @@ pub async fn prefer(disk: &Path) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// Has it start this disk next, unless that was in vain. Whether it was told.
+/// Makes the firmware boot this disk next. Returns `false` if there are no EFI variables or the
+/// attempts for this disk are used up.
 pub async fn send_to(disk: &Disk) -> anyhow::Result<bool> {
     if !Path::new(VARIABLES).exists() {
         return Ok(false);
@@ -64,7 +67,7 @@ pub async fn send_to(disk: &Disk) -> anyhow::Result<bool> {
     let state = disk.parts.iter().find(|part| part.name == "state");
     let mounts = match state {
         Some(part) => mounts(Path::new(&part.path))?,
-        // It is made when the disk first runs the machine.
+        // The state partition is created when the machine first boots from the disk.
         None => Mounts::default(),
     };
     let variable = Path::new(VARIABLES).join(SENT);
@@ -75,9 +78,9 @@ pub async fn send_to(disk: &Disk) -> anyhow::Result<bool> {
     let all = programs::run("efibootmgr", &[], "", ASKED).await?;
     let number = numbers(&all)
         .next()
-        .context("the firmware has not kept the entry")?;
+        .context("the firmware did not store the new boot entry")?;
     programs::run("efibootmgr", &["--quiet", "--bootnext", number], "", ASKED).await?;
-    keep(&variable, &noted).with_context(|| format!("write {}", variable.display()))?;
+    keep(&variable, &noted).with_context(|| format!("cannot write {}", variable.display()))?;
     Ok(true)
 }
 
@@ -85,12 +88,13 @@ pub(super) fn mounts(state: &Path) -> anyhow::Result<Mounts> {
     let mut mounts = Mounts::default();
     File::open(state)
         .and_then(|file| file.read_exact_at(&mut mounts, MOUNTS))
-        .with_context(|| format!("read {}", state.display()))?;
+        .with_context(|| format!("cannot read {}", state.display()))?;
     Ok(mounts)
 }
 
-/// What is noted of the next try, if there is one: the variable's attributes, the disk's mounts, and how many tries have
-/// found them so.
+/// Returns the EFI variable contents for the next boot attempt, or `None` if no attempts remain.
+/// The contents are the attributes, the disk's mount stamp, and the number of attempts made with
+/// that stamp.
 fn noted(before: &[u8], mounts: Mounts) -> Option<Vec<u8>> {
     let known = [&ATTRIBUTES[..], &mounts].concat();
     let tries = match before.strip_prefix(&known[..]) {
@@ -101,20 +105,21 @@ fn noted(before: &[u8], mounts: Mounts) -> Option<Vec<u8>> {
 }
 
 fn keep(variable: &Path, value: &[u8]) -> std::io::Result<()> {
-    // The kernel guards variables that it does not know against being written again.
+    // The kernel marks unknown EFI variables as immutable, so clear that flag first.
     if let Ok(file) = File::open(variable) {
         let flags = ioctl_getflags(&file)?;
         ioctl_setflags(&file, flags - IFlags::IMMUTABLE)?;
     }
-    // It wants the value in one piece, and takes no other file's place.
+    // efivarfs needs the value in a single write and does not support renaming.
     #[allow(
         clippy::disallowed_methods,
-        reason = "a variable of the firmware is written at once, or not at all"
+        reason = "an EFI variable is written atomically"
     )]
     std::fs::write(variable, value)
 }
 
-/// The numbers of our entries, each on a line: `Boot0003* machined`, a tab, and where it leads.
+/// Returns the numbers of machined's entries in `efibootmgr` output. Each line has the form
+/// `Boot0003* machined`, followed by a tab and the device path.
 fn numbers(listed: &str) -> impl Iterator<Item = &str> {
     listed.lines().filter_map(|line| {
         let (number, rest) = line.strip_prefix("Boot")?.split_at_checked(4)?;

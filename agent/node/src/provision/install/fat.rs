@@ -1,41 +1,45 @@
-//! The boot loader's file system on a disk with large sectors. It is made for sectors of 512 bytes (image/disk.sh); firmware and Linux
-//! want the disk's own. Its tables and files are at multiples of 4096 bytes: only what describes them has to be written anew.
+//! Adapts the FAT file system of the EFI system partition to a disk with large sectors.
+//!
+//! The image is built for 512-byte sectors (image/disk.sh), but firmware and Linux require the
+//! disk's own sector size. The allocation tables and files are aligned to 4096 bytes, so only the
+//! reserved sectors need rewriting.
 
 use anyhow::{Context, ensure};
 
-/// What it is made for.
+/// The sector size that the image is built for, in bytes.
 const SMALL: usize = 512;
 
-// Where its first sector says what.
+// Offsets of fields in the FAT boot sector.
 const SECTOR: usize = 11;
 const CLUSTER: usize = 13;
 const RESERVED: usize = 14;
 const LENGTH: usize = 32;
 const TABLE: usize = 36;
 
-/// Sectors that it names: the count of free clusters, and copies of both.
+/// The number of the FSInfo sector, which holds the free cluster count. Backups of the boot and
+/// FSInfo sectors start at `BACKUP_SECTOR`.
 const INFO: usize = 1;
 const COPY: usize = 6;
 
-/// How many bytes are before its tables.
+/// Returns the size in bytes of the reserved area that precedes the file allocation tables.
 pub fn reserved(first: &[u8]) -> anyhow::Result<usize> {
     Ok(usize::try_from(number(first, RESERVED, 2)?)? * SMALL)
 }
 
-/// The same bytes for another size of sectors.
+/// Rewrites the reserved area of the FAT file system for sectors of `size` bytes.
 pub fn with_sectors(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>> {
     if size == SMALL {
         return Ok(small.to_vec());
     }
-    let (boot, rest) = small.split_at_checked(SMALL).context("it is too short")?;
-    let info = rest.get(..SMALL).context("it is too short")?;
+    let (boot, rest) = small.split_at_checked(SMALL).context("the FAT boot sector is truncated")?;
+    let info = rest.get(..SMALL).context("the FAT FSInfo sector is truncated")?;
     let mut boot = boot.to_vec();
     let times = u32::try_from(size / SMALL)?;
     for (at, length) in [(CLUSTER, 1), (RESERVED, 2), (LENGTH, 4), (TABLE, 4)] {
         let number = number(&boot, at, length)?;
         ensure!(
             times > 0 && number % times == 0,
-            "it is not made for disks with sectors of {size} bytes"
+            "the FAT file system does not support disks with {size}-byte sectors"
         );
         boot[at..at + length].copy_from_slice(&(number / times).to_le_bytes()[..length]);
     }
@@ -44,7 +48,7 @@ pub fn with_sectors(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>> {
     for first in [0, COPY] {
         for (sector, content) in [(first, &boot[..]), (first + INFO, info)] {
             let place = large.get_mut(sector * size..sector * size + SMALL);
-            let place = place.context("it has no room for large sectors")?;
+            let place = place.context("the FAT reserved area is too small for the disk's sector size")?;
             place.copy_from_slice(content);
         }
     }
@@ -52,7 +56,7 @@ pub fn with_sectors(small: &[u8], size: usize) -> anyhow::Result<Vec<u8>> {
 }
 
 fn number(bytes: &[u8], at: usize, length: usize) -> anyhow::Result<u32> {
-    let found = bytes.get(at..at + length).context("it is too short")?;
+    let found = bytes.get(at..at + length).context("the FAT boot sector is truncated")?;
     let number = found
         .iter()
         .rev()

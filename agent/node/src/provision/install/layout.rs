@@ -1,34 +1,35 @@
-//! Where partitions are on an image's disk: the lines that `sfdisk` makes them by (image/media.sh).
+//! Parses the image's partition layout from its `sfdisk` script (image/media.sh).
 
 use anyhow::{Context, ensure};
 
-/// In bytes, from the disk's beginning.
+/// The partition offsets, in bytes from the start of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    /// The boot loader's partition.
+    /// The offset of the EFI system partition.
     pub esp: u64,
-    /// The first `/usr`.
+    /// The offset of the first `/usr` partition.
     pub usr: u64,
-    /// Its hash tree.
+    /// The offset of the dm-verity hash tree for that `/usr` partition.
     pub tree: u64,
 }
 
-/// One line.
+/// One partition line of an `sfdisk` script.
 #[derive(Debug, Clone)]
 pub struct Described {
     start: u64,
-    /// In bytes.
+    /// The partition size in bytes.
     pub size: u64,
-    /// Its type.
+    /// The GPT partition type.
     pub kind: String,
-    /// Its name.
+    /// The GPT partition name.
     pub name: String,
-    /// Empty where each disk has its own.
+    /// The partition UUID. Empty if each disk gets its own UUID.
     pub id: String,
 }
 
 impl Described {
-    /// The first whose name begins so, of `start=1MiB, size=1024MiB, …, name="esp"` and its like.
+    /// Parses the first line whose partition name starts with `name`. Lines have the form
+    /// `start=1MiB, size=1024MiB, …, name="esp"`.
     pub fn read(table: &str, name: &str) -> anyhow::Result<Self> {
         let named = format!("name=\"{name}");
         let line = table
@@ -43,10 +44,10 @@ impl Described {
             let number = field(key)
                 .strip_suffix("MiB")
                 .and_then(|number| number.parse::<u64>().ok());
-            let number = number.with_context(|| format!("the medium's table has no {name}"))?;
+            let number = number.with_context(|| format!("the installer image's partition table has no partition {name}"))?;
             ensure!(
                 number < 1 << 20,
-                "the medium's table has {name} with {key}{number} MiB"
+                "the installer image's partition table has an out-of-range value for {name}: {key}{number} MiB"
             );
             Ok(number << 20)
         };
@@ -61,7 +62,7 @@ impl Described {
 }
 
 impl Layout {
-    /// Of a medium's table.
+    /// Parses the offsets from the installer image's `sfdisk` script.
     pub fn read(table: &str) -> anyhow::Result<Self> {
         let start = |name: &str| Described::read(table, name).map(|line| line.start);
         Ok(Self {

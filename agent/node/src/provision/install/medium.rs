@@ -1,4 +1,5 @@
-//! The medium that this machine was started from, if it was: what the initrd has left of it.
+//! Reads the installer image that this machine booted from, if any, through the files that the
+//! initrd provides.
 
 use std::path::{Path, PathBuf};
 
@@ -7,10 +8,11 @@ use machine_config::medium::Medium;
 
 use super::write::InstallSource;
 
-/// Where the initrd leaves it (image/initrd/init).
+/// The directory in which the initrd exposes the installer image (image/initrd/init).
 pub const FOLDER: &str = "/run/medium";
 
-/// What is on it to install, where it is such a medium.
+/// Returns the paths of the files to install, or `None` if the machine did not boot from an
+/// installer image.
 pub fn source(folder: &Path) -> Option<InstallSource> {
     folder.is_dir().then(|| InstallSource {
         table: folder.join("table"),
@@ -20,17 +22,18 @@ pub fn source(folder: &Path) -> Option<InstallSource> {
     })
 }
 
-/// What the operator has put on it. A medium for disks has a place of its own beside the one in its kernel image.
+/// Reads the settings that the operator embedded in the installer image. A disk image has its own
+/// settings area, which takes precedence over the area in its kernel image.
 pub fn operators(folder: &Path) -> anyhow::Result<Medium> {
     let mut last = Medium::default();
     for name in ["operator.boot", "operator.disk"] {
         let path: PathBuf = folder.join(name);
         let bytes = match std::fs::read(&path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-            bytes => bytes.with_context(|| format!("read {}", path.display()))?,
+            bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
         };
         let medium = Medium::read(&bytes)
-            .map_err(|why| anyhow::anyhow!("what the operator wrote to the medium: {why}"))?;
+            .map_err(|why| anyhow::anyhow!("invalid operator settings in the installer image: {why}"))?;
         if medium.enrolment.is_some() || !medium.machines.is_empty() || medium.renew {
             last = medium;
         }
@@ -38,7 +41,7 @@ pub fn operators(folder: &Path) -> anyhow::Result<Medium> {
     Ok(last)
 }
 
-/// By what this machine is known: serial number, UUID and hardware addresses.
+/// Returns this machine's hardware identifiers: its serial number, UUID and MAC addresses.
 pub fn names() -> Vec<String> {
     let read = |path: PathBuf| {
         let text = std::fs::read_to_string(path).ok()?;

@@ -1,5 +1,6 @@
-//! A medium puts its system onto a disk that has a machine, in the steps of [`machine_plan::renewal`]. etcd's partition, the state and the
-//! places of all partitions stay as they are.
+//! Reinstalls the OS from an installer image onto a disk that already has an installation, in the
+//! steps of [`machine_plan::renewal`]. The etcd partition, the state partition and all partition
+//! offsets are preserved.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -20,20 +21,20 @@ use crate::paths;
 use crate::storage::disks::table::{self, Entry};
 use crate::upgrade::release::{self, EMPTY};
 
-/// One renewal: what goes where.
+/// The source files and target partitions of one reinstall.
 #[derive(Clone)]
 pub(super) struct Renewal {
     source: InstallSource,
     disk: std::path::PathBuf,
     layout: Layout,
-    /// The partitions of `/usr` and of its hash tree, each with what it is to be called.
+    /// The target partitions for `/usr` and its hash tree, each with its new name and UUID.
     slot: Vec<(Entry, Described)>,
-    /// Those of the system before.
+    /// The partitions of the previously installed OS.
     old: Vec<Entry>,
 }
 
 impl Renewal {
-    /// Refused where the disk has no place for it.
+    /// Selects the target partitions. Fails if the disk has no suitable partition.
     pub(super) async fn new(source: &InstallSource, disk: &Path) -> anyhow::Result<Self> {
         let (table, entries) = (write::table(source)?, table::read(disk).await?);
         let (mut starts, mut slot, mut old) = (Vec::new(), Vec::new(), Vec::new());
@@ -44,7 +45,7 @@ impl Renewal {
                 .filter(|entry| entry.kind.eq_ignore_ascii_case(&new.kind))
                 .cloned()
                 .collect();
-            // Where it was begun, else where nothing is.
+            // Prefer the partition that an interrupted reinstall used, then an empty partition.
             of_kind.sort_by_key(|entry| {
                 (
                     entry.uuid.eq_ignore_ascii_case(&new.id),
@@ -54,7 +55,7 @@ impl Renewal {
             let place = of_kind.pop().filter(|place| place.size >= new.size);
             let place = place.with_context(|| {
                 format!(
-                    "it has no partition for {}: install the machine anew",
+                    "the disk has no suitable partition for {}: do a fresh install of the machine",
                     new.name
                 )
             })?;
@@ -100,7 +101,8 @@ impl Renewal {
                 for (entry, new) in &self.slot {
                     entry.call(&disk, &new.name, Some(&new.id)).await?;
                 }
-                // Their kernel image is gone: no rollback is offered.
+                // The old slot's kernel image is gone, so mark the slot empty to prevent a
+                // rollback.
                 for entry in &self.old {
                     entry.call(&disk, EMPTY, None).await?;
                 }
@@ -111,7 +113,7 @@ impl Renewal {
     }
 }
 
-/// Whether the disk has kept what was copied there.
+/// Reads the copied data back from the disk and compares it with the source file.
 fn same(from: &Path, disk: &Path, start: u64) -> anyhow::Result<()> {
     let (source, target) = (File::open(from)?, File::open(disk)?);
     let (mut given, mut kept, mut at) = (vec![0; 1 << 20], vec![0; 1 << 20], 0);
@@ -122,17 +124,18 @@ fn same(from: &Path, disk: &Path, start: u64) -> anyhow::Result<()> {
         }
         target
             .read_exact_at(&mut kept[..read], start + at)
-            .with_context(|| format!("read {}", disk.display()))?;
+            .with_context(|| format!("cannot read {}", disk.display()))?;
         ensure!(
             given[..read] == kept[..read],
-            "{} has not kept what was written to it",
+            "the data read back from {} differs from the data that was written",
             disk.display()
         );
         at += read as u64;
     }
 }
 
-/// The kernel arguments of the config in a state partition's folder, unless this version does not take that config.
+/// Checks that this OS version supports the config in the state partition mounted at `var`, and
+/// returns the config's kernel arguments.
 pub(super) fn accepted(var: &Path, has: Option<&Image>) -> anyhow::Result<Vec<String>> {
     let folder = paths::below(var, paths::LEDGER);
     if !folder.exists() {
@@ -140,13 +143,14 @@ pub(super) fn accepted(var: &Path, has: Option<&Image>) -> anyhow::Result<Vec<St
     }
     let ledger = Ledger::open(&folder, boot::clock())?;
     if let Some(why) = ledger.unreadable().first() {
-        anyhow::bail!("this version cannot read its newest config: {why}");
+        anyhow::bail!("this OS version cannot read the newest config on the disk: {why}");
     }
     let Some(entry) = ledger.current() else {
         return Ok(Vec::new());
     };
     let config = &entry.bundle.config;
-    // An agent from before there were releases takes no config for another patch than its own, so none could be prepared.
+    // An agent that predates releases accepts configs only for its own Kubernetes patch version, so
+    // the operator could not have prepared a matching config.
     let pins = ledger.pins();
     let misfit = has
         .filter(|has| {
@@ -156,16 +160,17 @@ pub(super) fn accepted(var: &Path, has: Option<&Image>) -> anyhow::Result<Vec<St
         })
         .and_then(|has| pins.misfit(config, has));
     if let Some(misfit) = misfit {
-        anyhow::bail!("this version does not take its config: {}", misfit.why);
+        anyhow::bail!("this OS version does not support the config on the disk: {}", misfit.why);
     }
     if let Some(why) = has.and_then(|has| pins.not_in(config, &has.has())) {
-        anyhow::bail!("this version {why}");
+        anyhow::bail!("this OS version {why}");
     }
     Ok(config.hardware().kernel_arguments.clone())
 }
 
 impl Installer {
-    /// Reads which of a disk's versions was kept. An unreadable state partition has no history.
+    /// Reads the result of the last upgrade from a disk's state partition. Returns an empty history
+    /// if the partition is unreadable.
     pub async fn slot_history(disk: &Disk) -> SlotHistory {
         let Some(state) = disk.parts.iter().find(|part| part.name == "state") else {
             return SlotHistory::default();
@@ -173,17 +178,18 @@ impl Installer {
         let partition = std::path::PathBuf::from(&state.path);
         let read = blocking(move || state::read(&partition, |var| Ok(release::slot_history(var))));
         read.await
-            .inspect_err(|error| tracing::warn!("cannot read the last upgrade: {error:#}"))
+            .inspect_err(|error| tracing::warn!("cannot read the result of the last upgrade: {error:#}"))
             .unwrap_or_default()
     }
 
-    /// Renews a disk and restarts from it, unless an install is under way.
+    /// Reinstalls the OS on a disk, keeping its data, and reboots from it. Fails if an install is
+    /// already running.
     pub async fn renew(&self, disk: &Path) -> anyhow::Result<()> {
         let device = disk.display().to_string();
-        ensure!(self.claim(&device), "an install is under way");
+        ensure!(self.claim(&device), "an install is already in progress");
         match self.renewal(disk, &device).await {
             Ok(()) => {
-                self.tell(&device, "is renewed, and the machine restarts from there");
+                self.tell(&device, "has been reinstalled; the machine will reboot from this disk");
                 self.progress.send_replace(Progress::Done(String::new()));
                 super::restart(&self.heard).await;
                 Ok(())
@@ -191,7 +197,7 @@ impl Installer {
             Err(error) => {
                 self.progress
                     .send_replace(Progress::Failed(format!("{error:#}")));
-                Err(error.context(format!("{device} was not renewed")))
+                Err(error.context(format!("cannot reinstall the OS on {device}")))
             }
         }
     }
@@ -206,17 +212,17 @@ impl Installer {
             self.source.usr.clone(),
         );
         let arguments = blocking(move || {
-            // Through its hash tree, while the disk still starts.
+            // Read all of `/usr` through dm-verity first, while the disk is still bootable.
             let read =
                 File::open(&usr).and_then(|mut usr| std::io::copy(&mut usr, &mut std::io::sink()));
-            read.context("read the medium: is it damaged?")?;
+            read.context("cannot read the installer image, which may be damaged")?;
             state.map_or(Ok(Vec::new()), |state| {
                 state::read(&state.node, |var| accepted(var, image::own().as_ref()))
             })
         });
         let arguments = arguments.await?;
         for (step, percent) in STEPS.into_iter().zip([5, 10, 90, 95]) {
-            self.tell(device, &format!("is being renewed: {}", step.words()));
+            self.tell(device, &format!("is being reinstalled: {}", step.words()));
             self.progress
                 .send_replace(doing(device, step.words(), percent));
             renewal.take(step).await?;

@@ -1,4 +1,4 @@
-//! How long the disk takes to keep what it is given: etcd waits for that at each write.
+//! Measures a disk's `fdatasync` latency, which etcd waits for on every write.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -7,23 +7,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-/// What etcd writes at once, mostly.
+/// The typical size of an etcd write, in bytes.
 const ENTRY: usize = 2300;
 
 const WRITES: usize = 200;
 
-/// A disk that is too slow is known by then.
+/// The time limit of the measurement. This is long enough to detect a slow disk.
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// What etcd's own guide asks for, of 99 writes in 100.
+/// The 99th percentile sync latency that the etcd documentation recommends.
 const ENOUGH: Duration = Duration::from_millis(10);
 
-/// Measures it in a folder of that disk, and says what it means. Blocks.
+/// Measures sync latency in `dir` and returns a message on whether the disk is fast enough for
+/// etcd. Blocks the thread.
 pub fn measure(folder: &Path) -> anyhow::Result<String> {
     let path = folder.join("sync-time");
     let times = write(&path);
     let _ = std::fs::remove_file(&path);
-    times.map(told).context("try how quick the disk is")
+    times.map(told).context("cannot measure the disk's sync latency")
 }
 
 fn write(path: &Path) -> std::io::Result<Vec<Duration>> {
@@ -48,11 +49,11 @@ fn told(mut times: Vec<Duration>) -> String {
     let most = times.get(place).copied().unwrap_or_default();
     let milliseconds = most.as_secs_f64() * 1000.0;
     let judged = if most <= ENOUGH {
-        "quick enough for etcd"
+        "fast enough for etcd"
     } else {
-        "too slow for etcd, which wants 10 ms: it will lose its leader under load"
+        "too slow for etcd, which needs 10 ms or less and will lose its leader under load"
     };
-    format!("keeps 99 of 100 small writes within {milliseconds:.1} ms: {judged}")
+    format!("has a 99th percentile sync latency of {milliseconds:.1} ms: {judged}")
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
-//! An install, step by step. What makes a disk start a machine is its first partition's first block, and that is written
-//! last: when the power goes before, there is no install, and the next start from the medium begins anew. When it goes
-//! after, there is a whole one.
+//! The steps that write an install to disk.
+//!
+//! The first block of the EFI system partition makes the disk bootable, so it is written last.
+//! After a power failure before that write, the installer image starts the install again. After
+//! that write, the install is complete.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -15,38 +17,40 @@ use super::layout::Layout;
 use crate::host::programs;
 use crate::storage::disks::content::UNFINISHED;
 
-/// The beginning of the boot loader's file system: without it firmware knows none there.
+/// The number of bytes at the start of the EFI system partition that are written last. Without
+/// them, firmware finds no file system there.
 pub const HELD_BACK: usize = 4096;
 
-/// Copied at once.
+/// The number of bytes copied per read and write.
 const PIECE: usize = 4 << 20;
 
-/// Written between two waits for the disk, so that progress is the disk's and not the memory's.
+/// The number of bytes written between syncs, so that progress reflects the disk rather than the
+/// page cache.
 const SYNCED: u64 = 64 << 20;
 
 const TABLE: Duration = Duration::from_secs(60);
 
-/// Making file systems, on disks that may be slow to forget what they had.
+/// Timeout for creating file systems. Some disks are slow to discard their old contents.
 const FORMAT: Duration = Duration::from_secs(600);
 
-/// What is put on a disk.
+/// The paths of the files that an install copies to disk.
 #[derive(Debug, Clone)]
 pub struct InstallSource {
-    /// Partitions, as `sfdisk` reads them.
+    /// The partition table, as an `sfdisk` script.
     pub table: PathBuf,
-    /// The boot loader's partition, up to its last file's end.
+    /// The image of the EFI system partition, truncated after its last file.
     pub esp: PathBuf,
-    /// `/usr`, read through its verification.
+    /// The `/usr` image, read through dm-verity.
     pub usr: PathBuf,
-    /// Its hash tree.
+    /// The dm-verity hash tree of `/usr`.
     pub tree: PathBuf,
 }
 
-/// The partition table, on a disk that starts nothing any more.
+/// Makes the disk unbootable, then writes the new partition table.
 pub async fn partition(source: &InstallSource, disk: &Path) -> anyhow::Result<Layout> {
     let table = table(source)?;
     let layout = Layout::read(&table)?;
-    // An earlier install began at the same place.
+    // An earlier install has its EFI system partition at the same offset.
     clear(disk, layout.esp, UNFINISHED.as_bytes())?;
     let path = disk.display().to_string();
     let words = [
@@ -60,27 +64,28 @@ pub async fn partition(source: &InstallSource, disk: &Path) -> anyhow::Result<La
     Ok(layout)
 }
 
-/// The medium's.
+/// Reads the installer image's `sfdisk` script.
 pub fn table(source: &InstallSource) -> anyhow::Result<String> {
     std::fs::read_to_string(&source.table)
-        .with_context(|| format!("read {}", source.table.display()))
+        .with_context(|| format!("cannot read {}", source.table.display()))
 }
 
-/// The disk starts nothing from now on, and has this mark in the place of that first block.
+/// Makes the disk unbootable by overwriting the boot block at `offset` with `marker`.
 pub fn clear(disk: &Path, at: u64, mark: &[u8]) -> anyhow::Result<()> {
     let (file, mut block) = (open(disk)?, mark.to_vec());
     block.resize(HELD_BACK, 0);
     file.write_all_at(&block, at)
         .and_then(|()| file.sync_all())
-        .with_context(|| format!("write to {}", disk.display()))
+        .with_context(|| format!("cannot write to {}", disk.display()))
 }
 
 fn open(disk: &Path) -> anyhow::Result<File> {
     let opened = OpenOptions::new().read(true).write(true).open(disk);
-    opened.with_context(|| format!("open {}", disk.display()))
+    opened.with_context(|| format!("cannot open {}", disk.display()))
 }
 
-/// All that the image has, but for the first block. Blocks; tells how many bytes of how many are on the disk.
+/// Copies the whole image to the disk except the boot block. Calls `on_progress` with the bytes
+/// written and the total. Blocks the thread.
 pub fn copy(
     source: &InstallSource,
     disk: &Path,
@@ -100,24 +105,24 @@ pub fn copy(
     let (mut done, mut unsynced) = (0, 0);
     let mut piece = vec![0; PIECE];
     for (path, start, skipped) in parts {
-        let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
+        let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
         let mut at = skipped;
         loop {
             let read = file.read_at(&mut piece, at);
             let read =
-                read.with_context(|| format!("read {}: is the medium damaged?", path.display()))?;
+                read.with_context(|| format!("cannot read {}: the installer image may be damaged", path.display()))?;
             if read == 0 {
                 break;
             }
             let written = target.write_all_at(&piece[..read], start + at);
-            written.with_context(|| format!("write to {}", disk.display()))?;
+            written.with_context(|| format!("cannot write to {}", disk.display()))?;
             at += read as u64;
             done += read as u64;
             unsynced += read as u64;
             if unsynced >= SYNCED {
                 target
                     .sync_data()
-                    .with_context(|| format!("write to {}", disk.display()))?;
+                    .with_context(|| format!("cannot write to {}", disk.display()))?;
                 unsynced = 0;
                 told(done, all);
             }
@@ -129,12 +134,12 @@ pub fn copy(
             layout.esp + HELD_BACK as u64,
         )
         .and_then(|()| target.sync_all())
-        .with_context(|| format!("write to {}", disk.display()))
+        .with_context(|| format!("cannot write to {}", disk.display()))
 }
 
-/// Of the boot loader's file system, for this disk's sectors.
+/// Returns the FAT reserved area of the EFI system partition, converted to this disk's sector size.
 fn beginning(source: &InstallSource, disk: &File) -> anyhow::Result<Vec<u8>> {
-    // A file has none.
+    // A regular file has no sector size, so assume 512 bytes.
     let sector = ioctl_blksszget(disk).map_or(512, |size| size as usize);
     let read = || {
         let file = File::open(&source.esp)?;
@@ -144,18 +149,18 @@ fn beginning(source: &InstallSource, disk: &File) -> anyhow::Result<Vec<u8>> {
         file.read_exact_at(&mut small, 0)?;
         fat::with_sectors(&small, sector)
     };
-    read().with_context(|| format!("read {}", source.esp.display()))
+    read().with_context(|| format!("cannot read {}", source.esp.display()))
 }
 
-/// Also of a block device.
+/// Returns the size of a file or block device in bytes.
 fn length(path: &Path) -> anyhow::Result<u64> {
     use std::io::{Seek, SeekFrom};
     let length = File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0)));
-    length.with_context(|| format!("read {}", path.display()))
+    length.with_context(|| format!("cannot read the size of {}", path.display()))
 }
 
-/// Partitions for etcd's data and the machine's state, with their file systems: the same definitions by which a disk
-/// gets them that was written as a whole.
+/// Creates and formats the etcd and state partitions. Uses the same `systemd-repart` definitions as
+/// the first boot of a raw disk image.
 pub async fn make_state(disk: &Path, definitions: &Path) -> anyhow::Result<()> {
     let definitions = format!("--definitions={}", definitions.display());
     let disk = disk.display().to_string();
@@ -165,19 +170,20 @@ pub async fn make_state(disk: &Path, definitions: &Path) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// Has a partition's content read from the disk again. udev looks at partitions while the disk is written as a whole, and what it
-/// has read would be believed for as long as it looks.
+/// Drops a partition's cached pages, so that it is read from disk again. udev probes partitions
+/// while the whole disk is being written, and the stale data stays cached as long as udev has the
+/// partition open.
 pub fn forget(partition: &Path) -> anyhow::Result<()> {
     File::open(partition)
         .and_then(|file| Ok(fadvise(&file, 0, None, Advice::DontNeed)?))
-        .with_context(|| format!("read {} anew", partition.display()))
+        .with_context(|| format!("cannot drop the page cache of {}", partition.display()))
 }
 
-/// The last step: from now on the disk starts the machine.
+/// Writes the boot block, which makes the disk bootable. This is the last step of an install.
 pub fn finish(source: &InstallSource, disk: &Path, layout: Layout) -> anyhow::Result<()> {
     let target = open(disk)?;
     target
         .write_all_at(&beginning(source, &target)?[..HELD_BACK], layout.esp)
         .and_then(|()| target.sync_all())
-        .with_context(|| format!("write to {}", disk.display()))
+        .with_context(|| format!("cannot write to {}", disk.display()))
 }

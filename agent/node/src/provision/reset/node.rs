@@ -1,5 +1,8 @@
-//! The Node of a machine that is reset. A worker may not delete its own, or it could come back without its taints: it marks it, and an
-//! administrator has a control plane delete what is marked.
+//! Removes the Kubernetes Node of a machine that is being reset.
+//!
+//! A worker may not delete its own Node, because it could then re-register without its taints. It
+//! annotates the Node instead, and an administrator has a control plane machine delete the
+//! annotated Node.
 
 use std::time::Duration;
 
@@ -9,13 +12,14 @@ use crate::kube::access::access;
 use crate::kube::{ClusterAccess, Error, Kube, KubeClient, NodeObject, Patch, node_path};
 use crate::ledger::Entry;
 
-/// By which order its machine has given it up.
+/// The Node annotation that holds the ID of the reset operation.
 const MARK: &str = "machined/reset";
 
-/// The cluster may be gone.
+/// Timeout for updating the Node. The cluster may no longer exist.
 const TRIED: Duration = Duration::from_secs(10);
 
-/// Marks this machine's, and on a control plane deletes it, by another's API server.
+/// Annotates this machine's Node as reset. A control plane machine also deletes the Node, through
+/// another machine's API server.
 pub(crate) async fn give_up(entry: &Entry, order: &str) -> Result<(), String> {
     let config = &entry.bundle.config;
     let (name, deletes) = (config.hostname().as_str(), config.role().is_control_plane());
@@ -34,11 +38,12 @@ pub(crate) async fn give_up(entry: &Entry, order: &str) -> Result<(), String> {
     };
     let given = tokio::time::timeout(TRIED, given)
         .await
-        .unwrap_or_else(|_| Err("the API does not answer".to_owned()));
-    given.map_err(|why| format!("node {name} may stay in the cluster: {why}"))
+        .unwrap_or_else(|_| Err("the Kubernetes API is not responding".to_owned()));
+    given.map_err(|why| format!("Node {name} may still be registered in the cluster: {why}"))
 }
 
-/// Deletes a Node that is marked by this order, and never one of its name that came since.
+/// Deletes a Node only if this reset operation annotated it. A newer Node with the same name is
+/// never deleted.
 pub async fn delete(client: &KubeClient, name: &str, order: &str) -> Result<(), String> {
     let path = node_path(name);
     let metadata = match client.get::<NodeObject>(&path).await {
@@ -46,7 +51,7 @@ pub async fn delete(client: &KubeClient, name: &str, order: &str) -> Result<(), 
         Err(error) => return gone(Err(error)),
     };
     if metadata.annotations.get(MARK).is_none_or(|by| by != order) {
-        return Err(format!("node {name} was not given up by that order"));
+        return Err(format!("Node {name} is not marked as reset by this operation"));
     }
     gone(
         client
@@ -55,7 +60,7 @@ pub async fn delete(client: &KubeClient, name: &str, order: &str) -> Result<(), 
     )
 }
 
-/// That it is not there is what was wanted.
+/// Treats "not found" as success, because the goal is to remove the Node.
 fn gone(asked: Result<(), Error>) -> Result<(), String> {
     match asked {
         Ok(()) | Err(Error::Refused { code: 404, .. }) => Ok(()),

@@ -14,7 +14,8 @@ use crate::paths::note;
 use crate::provision::install::state;
 use crate::{durable, files};
 
-/// The list's file, in `/var/lib`, and its name in `/run` once it is reported.
+/// The file name of the list. The file is in `/var/lib`, and moves to `/run` once it has been
+/// reported.
 const FILE: &str = "machined-not-wiped";
 
 /// One line for each disk that a wipe has skipped.
@@ -23,7 +24,7 @@ pub(super) struct NotWiped(Vec<String>);
 
 impl NotWiped {
     pub(super) fn add(&mut self, reason: String) {
-        tell(&format!("NOT wiped: {reason}"));
+        tell(&format!("NOT wiped by the reset: {reason}"));
         self.0.push(reason);
     }
 
@@ -33,9 +34,9 @@ impl NotWiped {
             return Ok(());
         }
         state::mounted(partition, MountFlags::empty(), |var| {
-            durable::make_directories(&var.join("lib")).context("create /var/lib")?;
+            durable::make_directories(&var.join("lib")).context("cannot create /var/lib")?;
             let path = var.join("lib").join(FILE);
-            durable::replace(&path, self.0.join("; ").as_bytes(), 0o600).context("write the list")
+            durable::replace(&path, self.0.join("; ").as_bytes(), 0o600).context("cannot write the list of disks that were not wiped")
         })
     }
 }

@@ -1,4 +1,5 @@
-//! The start after a reset. Each step can be repeated, and none reads what an earlier one has destroyed.
+//! Wipes the disks in the boot that follows a reset. Every step can be repeated, and no step reads
+//! data that an earlier step has destroyed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Seek, SeekFrom};
@@ -21,30 +22,33 @@ use crate::upgrade::boot_loader::esp::{self, Esp};
 use crate::upgrade::release;
 use crate::{boot, durable};
 
-/// RAID adapters and USB show their disks late.
+/// How long to wait for missing disks. Disks behind RAID adapters and USB appear late.
 const APPEARS: Duration = Duration::from_secs(60);
 
 const FORMAT: Duration = Duration::from_secs(600);
 
-/// Of each end, where a quick one finds tables and signatures.
+/// The number of bytes erased at each end of a device. This covers partition tables and signatures
+/// in a quick wipe.
 const ENDS: u64 = 16 << 20;
 
-/// Ceph keeps copies of an OSD's label at 1, 10, 100 and 1000 GiB, and `wipefs` knows none of them. [`ENDS`] bytes are
-/// erased at each, which also covers an OSD on a logical volume that fills the disk.
+/// Ceph keeps copies of an OSD's label at 1, 10, 100 and 1000 GiB, and `wipefs` knows none of them.
+/// [`EDGE_BYTES`] bytes are erased at each offset, which also covers an OSD on a logical volume
+/// that fills the disk.
 const CEPH_LABELS: [u64; 4] = [1 << 30, 10 << 30, 100 << 30, 1000 << 30];
 
-/// Overwritten at once, and how often the console hears how far that is.
+/// The number of bytes zeroed per system call.
 const PIECE: u64 = 256 << 20;
+/// How often progress is printed on the console.
 const PROGRESS: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    /// A further disk, or a partition of one: where that fails, the rest goes on.
+    /// Erases an additional disk or one of its partitions. A failure does not stop the wipe.
     Other(PathBuf),
     Erase(PathBuf),
-    /// With its label.
+    /// Creates a file system with the given label.
     Format(PathBuf, &'static str),
-    /// The state partition has its name again.
+    /// Restores the normal name of the state partition.
     Finish,
 }
 
@@ -59,12 +63,12 @@ pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
     }
     let mut not_wiped = NotWiped::default();
     let wipe = in_esp(ordered).await.unwrap_or_else(|error| {
-        not_wiped.add(format!("anything but the state partition: {error:#}"));
+        not_wiped.add(format!("everything except the state partition: {error:#}"));
         Wipe::default()
     });
     if let Err(error) = release::forget_others(disk).await {
         tell(&format!(
-            "another version or kernel arguments may be left: {error:#}"
+            "another OS version or old kernel arguments may remain on the disk: {error:#}"
         ));
     }
     firmware::forget_choices();
@@ -73,11 +77,11 @@ pub(super) async fn run(disk: &Path) -> anyhow::Result<()> {
     for step in steps(disk, &wipe, &found).await? {
         take(disk, &step, wipe.quick, &mut not_wiped).await?;
     }
-    // It says nothing any more.
+    // The record has no effect now that the state partition has its normal name, so ignore errors.
     let _ = in_esp(|root| Ok(durable::remove(&root.join(RECORD))?)).await;
     tell("done");
     if cmdline::has_config_arguments() {
-        tell("restarting without the kernel arguments of the config before");
+        tell("rebooting to drop the kernel arguments of the previous config");
         programs::run("systemctl", &["--force", "reboot"], "", FORMAT).await?;
     }
     Ok(())
@@ -89,10 +93,11 @@ async fn in_esp<T>(work: impl FnOnce(&Path) -> anyhow::Result<T>) -> anyhow::Res
 
 fn ordered(root: &Path) -> anyhow::Result<Wipe> {
     let read = || anyhow::Ok(serde_json::from_slice(&std::fs::read(root.join(RECORD))?)?);
-    read().context("read what was ordered")
+    read().context("cannot read the wipe request from the boot partition")
 }
 
-/// The further disks, as they are called in this start.
+/// Finds the additional disks to wipe under their device names in this boot, and waits for missing
+/// disks to appear.
 async fn others(wipe: &Wipe, not_wiped: &mut NotWiped) -> Vec<Disk> {
     let began = Instant::now();
     while !wipe.disks.is_empty() {
@@ -119,7 +124,8 @@ async fn others(wipe: &Wipe, not_wiped: &mut NotWiped) -> Vec<Disk> {
 async fn steps(disk: &Path, wipe: &Wipe, others: &[Disk]) -> anyhow::Result<Vec<Step>> {
     let mut steps = Vec::new();
     for other in others {
-        // Before the table that says where they are: a later one may have partitions at the same places.
+        // Erase the partitions before the table that locates them, because a later table may put
+        // partitions at the same offsets.
         let parts = other
             .parts
             .iter()
@@ -163,7 +169,7 @@ async fn take(
             Ok(())
         }
         Step::Erase(device) => erase(device, quick).await,
-        // As systemd-repart makes them.
+        // These options match the ones that systemd-repart uses.
         Step::Format(device, label) => {
             let device = device.display().to_string();
             let words = [
@@ -200,7 +206,7 @@ async fn take(
 async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
     let path = device.display().to_string();
     let zeros = || {
-        // Refused where anything of it is mounted.
+        // `O_EXCL` makes the open fail if any part of the device is mounted.
         let mut file = OpenOptions::new()
             .write(true)
             .custom_flags(OFlags::EXCL.bits().cast_signed())
@@ -219,15 +225,15 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
             zero(&file, at, piece)?;
             at += piece;
             if told.elapsed() >= PROGRESS {
-                tell(&format!("{path}: {} %", at / length.div_ceil(100)));
+                tell(&format!("wiping {path}: {} %", at / length.div_ceil(100)));
                 told = Instant::now();
             }
         }
         file.sync_all()
     };
-    zeros().with_context(|| format!("wipe {path}"))?;
+    zeros().with_context(|| format!("cannot wipe {path}"))?;
     if quick {
-        // Some programs have copies of their signature further in.
+        // Some programs keep copies of their signature further into the device.
         programs::run(
             "wipefs",
             &["--quiet", "--all", "--force", &path],
@@ -242,7 +248,9 @@ async fn erase(device: &Path, quick: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Both ways promise that zeros are read. The first lets the disk forget its blocks, which not all can; by the second the kernel writes.
+/// Zeroes a byte range. Tries `PUNCH_HOLE` first, which lets the disk discard the blocks but is not
+/// supported everywhere, then `ZERO_RANGE`, for which the kernel writes zeros. Both guarantee that
+/// reads return zeros.
 fn zero(file: &File, at: u64, length: u64) -> std::io::Result<()> {
     let by = |way| fallocate(file, way | FallocateFlags::KEEP_SIZE, at, length);
     Ok(by(FallocateFlags::PUNCH_HOLE).or_else(|_| by(FallocateFlags::ZERO_RANGE))?)

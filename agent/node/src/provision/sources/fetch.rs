@@ -1,5 +1,7 @@
-//! A config at a URL. What it has to be is on the kernel's command line: `machined.config=URL machined.config.sha256=HEX`, and
-//! `machined.config.pin=HEX` for the key of the server that may be asked for it.
+//! Downloads a config from the URL on the kernel command line.
+//!
+//! The arguments are `machined.config=URL` and `machined.config.sha256=HEX`. The optional
+//! `machined.config.pin=HEX` pins the server's public key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +22,18 @@ use tokio::net::TcpStream;
 
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// What the command line asks for.
+/// The config URL and its verification settings from the kernel command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Asked<'a> {
     url: &'a str,
-    /// Of the document, SHA-256 in hexadecimal digits.
+    /// The expected SHA-256 digest of the config, in hexadecimal.
     digest: &'a str,
-    /// Of the server's public key.
+    /// The expected digest of the server's public key.
     pin: Option<&'a str>,
 }
 
-/// Nothing where it asks for none.
+/// Parses the config URL from the kernel command line. Returns `None` if `machined.config=` is not
+/// set.
 pub fn asked(cmdline: &str) -> anyhow::Result<Option<Asked<'_>>> {
     let word = |key: &str| {
         let mut words = cmdline.split_whitespace();
@@ -40,37 +43,38 @@ pub fn asked(cmdline: &str) -> anyhow::Result<Option<Asked<'_>>> {
         return Ok(None);
     };
     let digest = word("machined.config.sha256").context(
-        "machined.config= is on the kernel's command line without machined.config.sha256=, so nobody could vouch for it",
+        "machined.config= is set on the kernel command line without machined.config.sha256=, so the config cannot be verified",
     )?;
     let pin = word("machined.config.pin");
     Ok(Some(Asked { url, digest, pin }))
 }
 
-/// What is there, if it is what it has to be.
+/// Downloads the config and verifies its SHA-256 digest.
 pub async fn get(Asked { url, digest, pin }: Asked<'_>) -> anyhow::Result<Secret> {
-    // Messages are read by more people than the config: who may have it can stand in the rest of a URL.
+    // Messages name only the host, because the rest of the URL may contain credentials and more
+    // people read messages than the config.
     let uri: Uri = url
         .parse()
         .ok()
-        .context("machined.config= on the kernel's command line is no URL")?;
+        .context("machined.config= on the kernel command line is not a valid URL")?;
     let host = uri.host().unwrap_or_default();
-    let place = format!("the config's URL at {host}");
+    let place = format!("the config URL at {host}");
     let body = tokio::time::timeout(ANSWER, ask(&uri, pin)).await;
     let body =
-        body.with_context(|| format!("{place} has not answered within {} s", ANSWER.as_secs()))?;
-    let body = body.with_context(|| format!("get {place}"))?;
+        body.with_context(|| format!("{place} did not respond within {} s", ANSWER.as_secs()))?;
+    let body = body.with_context(|| format!("cannot download from {place}"))?;
     let found = data_encoding::HEXLOWER.encode(&Sha256::digest(&body));
     ensure!(
         found.eq_ignore_ascii_case(digest),
-        "what is behind {place} has SHA-256 {found}, not the {digest} of the kernel's command line"
+        "the file from {place} has SHA-256 {found}, but the kernel command line specifies {digest}"
     );
     super::decode(body.into())
-        .with_context(|| format!("what is behind {place} is not UTF-8 or UTF-16 text"))
+        .with_context(|| format!("the file from {place} is not UTF-8 or UTF-16 text"))
 }
 
 async fn ask(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {
-    let host = uri.host().context("it names no host")?.to_owned();
-    // An IPv6 address is in brackets.
+    let host = uri.host().context("the URL has no host")?.to_owned();
+    // Strip the brackets around an IPv6 address.
     let name = host
         .trim_start_matches('[')
         .trim_end_matches(']')
@@ -78,11 +82,11 @@ async fn ask(uri: &Uri, pin: Option<&str>) -> anyhow::Result<Bytes> {
     let tls = match uri.scheme_str() {
         Some("http") => false,
         Some("https") => true,
-        _ => bail!("it begins with neither http:// nor https://"),
+        _ => bail!("the URL must start with http:// or https://"),
     };
     ensure!(
         tls || pin.is_none(),
-        "machined.config.pin= is for https:// alone"
+        "machined.config.pin= requires an https:// URL"
     );
     let port = uri.port_u16().unwrap_or(if tls { 443 } else { 80 });
     let tcp = TcpStream::connect((name.as_str(), port)).await?;
@@ -115,7 +119,7 @@ async fn request<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let answer = sender.send_request(request).await?;
     ensure!(
         answer.status() == StatusCode::OK,
-        "the answer is {}",
+        "the server returned HTTP status {}",
         answer.status()
     );
     let body = Limited::new(answer.into_body(), machined_proto::DOCUMENT_LIMIT);
@@ -123,7 +127,7 @@ async fn request<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     Ok(body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes())
 }
 
-/// What `%40` and its like stand for.
+/// Decodes percent escapes such as `%40`.
 fn decoded(text: &str) -> Vec<u8> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
@@ -138,8 +142,11 @@ fn decoded(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// The digest says whether it is the right document, whoever serves it. TLS keeps others from reading along where the server's key is
-/// pinned: else who sits on the way can show any certificate, and hand it on.
+/// Builds a TLS config that accepts any certificate unless `pin` is set.
+///
+/// The digest authenticates the config, whichever server sends it. TLS keeps the config
+/// confidential only with a pinned key: otherwise a man in the middle can present any certificate
+/// and relay the traffic.
 fn config(pin: Option<&str>) -> anyhow::Result<ClientConfig> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let algorithms = provider.signature_verification_algorithms;

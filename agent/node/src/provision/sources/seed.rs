@@ -1,4 +1,5 @@
-//! A NoCloud seed: the small disk that hypervisors give a machine, with its `user-data` and `network-config`.
+//! Reads a NoCloud seed: the small disk with `user-data` and `network-config` files that a
+//! hypervisor attaches to a machine.
 
 use std::fs::File;
 use std::io::Read;
@@ -11,10 +12,10 @@ use rustix::fs::OFlags;
 
 use crate::host::systemd::Systemd;
 
-/// udev's link to a disk that is called cidata (image/tree/usr/lib/udev/rules.d).
+/// The udev symlink to a disk labeled `cidata` (image/tree/usr/lib/udev/rules.d).
 pub const DEVICE: &str = "/dev/machined/seed";
 
-/// Mounts it, where it is.
+/// The systemd unit that mounts the seed.
 const MOUNT: &str = "run-machined\\x2dseed.mount";
 
 const USER_DATA: &str = "/run/machined-seed/user-data";
@@ -26,7 +27,7 @@ pub struct Seed {
     pub network_config: Option<anyhow::Result<String>>,
 }
 
-/// Reads the seed, if there is such a disk.
+/// Mounts and reads the NoCloud seed. Returns `None` if the device does not exist.
 pub async fn read(device: &Path) -> anyhow::Result<Option<Seed>> {
     if !device.exists() {
         return Ok(None);
@@ -43,10 +44,10 @@ pub async fn read(device: &Path) -> anyhow::Result<Option<Seed>> {
 }
 
 fn user_data() -> anyhow::Result<Secret> {
-    let text = text(Path::new(USER_DATA)).context("read user-data of the NoCloud seed")?;
+    let text = text(Path::new(USER_DATA)).context("cannot read user-data from the NoCloud seed")?;
     ensure!(
         !is_cloud_init(text.expose()),
-        "user-data of the NoCloud seed is cloud-init's; write a MachineConfig there"
+        "the NoCloud seed's user-data is in cloud-init format; replace it with a MachineConfig"
     );
     Ok(text)
 }
@@ -60,7 +61,7 @@ fn network_config() -> Option<anyhow::Result<String>> {
     text.filter(|text| !text.as_ref().is_ok_and(|text| text.trim().is_empty()))
 }
 
-/// A file of a disk that anybody may have made.
+/// Reads a text file from an untrusted disk. Rejects symlinks, special files and oversized files.
 fn text(path: &Path) -> anyhow::Result<Secret> {
     let mut options = File::options();
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
@@ -68,17 +69,18 @@ fn text(path: &Path) -> anyhow::Result<Secret> {
         .read(true)
         .custom_flags(flags.bits().cast_signed())
         .open(path)?;
-    ensure!(file.metadata()?.is_file(), "it is no file");
+    ensure!(file.metadata()?.is_file(), "the path is not a regular file");
     let most = machined_proto::DOCUMENT_LIMIT as u64;
     let mut bytes = Vec::new();
     file.take(most + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= most, "it has more than {most} bytes");
-    super::decode(bytes).context("it is neither UTF-8 nor UTF-16 text")
+    ensure!(bytes.len() as u64 <= most, "the file is larger than {most} bytes");
+    super::decode(bytes).context("the file is neither UTF-8 nor UTF-16 text")
 }
 
 fn is_cloud_init(text: &str) -> bool {
     let first = text.lines().next().unwrap_or_default();
-    // People learn that user-data starts with #cloud-config, and to YAML that line is a comment.
+    // Users often start user-data with `#cloud-config` out of habit, and YAML treats that line as a
+    // comment.
     let is_comment = first.starts_with("#cloud-") || first.starts_with("#!");
     (is_comment && !text.contains("machined/v1")) || first.starts_with("Content-Type: multipart")
 }

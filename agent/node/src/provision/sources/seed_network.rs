@@ -14,13 +14,14 @@ use crate::host::systemd::Systemd;
 use crate::paths;
 use crate::{boot, durable, files};
 
-/// The files that an earlier seed may have left.
+/// Glob patterns for the network files that an earlier seed may have left.
 const RENDERED: [&str; 2] = [
     "/etc/systemd/network/10-machined-*.network",
     "/etc/systemd/resolved.conf.d/90-machined.conf",
 ];
 
-/// The stored network. Empty if the machine never had a seed with a network.
+/// Returns the network config stored from a seed. It is empty if the machine never had a seed with
+/// a network config.
 pub fn stored() -> Network {
     let bytes = std::fs::read(paths::SEED_NETWORK).ok();
     bytes
@@ -54,10 +55,11 @@ fn store(text: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     durable::replace(Path::new(paths::SEED_NETWORK), text.as_bytes(), 0o600)
-        .with_context(|| format!("write {}", paths::SEED_NETWORK))
+        .with_context(|| format!("cannot write {}", paths::SEED_NETWORK))
 }
 
-/// Returns whether a file changed.
+/// Writes the network files, and reloads networkd and resolved if needed. Returns whether any file
+/// changed.
 async fn apply(network: &Network) -> anyhow::Result<bool> {
     let wanted = render::network(network);
     let existing = RENDERED.iter().flat_map(|shape| files::of_shape(shape));
@@ -78,7 +80,7 @@ async fn apply(network: &Network) -> anyhow::Result<bool> {
         changed = true;
     }
     if changed && let Err(error) = reload().await {
-        // The next attempt then writes the files and reloads again.
+        // Remove the files so that the next attempt writes them and reloads again.
         wanted
             .iter()
             .try_for_each(|file| files::remove(&file.path))?;

@@ -1,5 +1,8 @@
-//! What is on a device that `lsblk` has nothing to say of. It believes udev, which is silent where it finds two things, and the
-//! kernel, which shows no partitions of a table that it cannot read. Neither makes a disk empty.
+//! Probes devices that `lsblk` reports as empty.
+//!
+//! `lsblk` relies on udev, which reports nothing if it finds two signatures, and on the kernel,
+//! which shows no partitions for a table that it cannot read. In both cases the disk may contain
+//! data.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -10,30 +13,33 @@ use serde::Deserialize;
 
 use super::{LIST, programs};
 
-/// What `wipefs` calls the tables that disks have here. Alone they say nothing of data.
+/// The `wipefs` names of the supported partition table types. A table alone does not indicate data.
 const TABLES: [&str; 3] = ["gpt", "dos", "PMBR"];
 
-/// What an install writes where the boot loader's file system will begin. Zeros there could be damage to a machine's disk.
+/// The marker that a running install writes at the start of the EFI system partition. Zeros would
+/// be indistinguishable from a damaged system disk.
 pub const UNFINISHED: &str = "machined: an unfinished install";
 
-/// How much is read of each end.
+/// The number of bytes read from each end of a device.
 const ENDS: u64 = 4096;
 
-/// In words, if there is anything. `divided`: whether the kernel knows partitions there.
+/// Returns a description of the data on a device, or `None` if it is empty. `has_partitions` is
+/// whether the kernel shows partitions on it.
 pub async fn unseen(device: &str, divided: bool) -> Option<String> {
     match look(device, divided).await {
         Ok(found) => found,
-        Err(error) => Some(format!("something that cannot be read ({error:#})")),
+        Err(error) => Some(format!("unreadable data ({error:#})")),
     }
 }
 
 async fn look(device: &str, divided: bool) -> anyhow::Result<Option<String>> {
     let path = PathBuf::from(device);
     let read = tokio::task::spawn_blocking(move || read_ends(&path));
-    // `wipefs` does not tell a disk that it cannot read from one that has nothing.
+    // Read the device first, because `wipefs` reports an unreadable disk the same way as an empty
+    // disk.
     let first = tokio::time::timeout(LIST, read)
         .await
-        .context("it does not answer")???;
+        .context("reading the device timed out")???;
     if first.starts_with(UNFINISHED.as_bytes()) {
         return Ok(Some(UNFINISHED.to_owned()));
     }
@@ -51,7 +57,7 @@ async fn look(device: &str, divided: bool) -> anyhow::Result<Option<String>> {
     Ok((lost > 0).then(|| "a partition table that this machine cannot read".to_owned()))
 }
 
-/// What is at its beginning.
+/// Reads the first and the last `EDGE_BYTES` of a device.
 fn read_ends(device: &Path) -> anyhow::Result<Vec<u8>> {
     let mut file = File::open(device)?;
     let length = file.seek(SeekFrom::End(0))?;
@@ -63,7 +69,7 @@ fn read_ends(device: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(read)
 }
 
-/// Each kind once: some are there many times.
+/// Parses `wipefs --json` output into the distinct signature types.
 fn signatures(listed: &str) -> anyhow::Result<Vec<String>> {
     #[derive(Deserialize)]
     struct Listed {
@@ -73,7 +79,7 @@ fn signatures(listed: &str) -> anyhow::Result<Vec<String>> {
     struct Signature {
         r#type: String,
     }
-    let listed: Listed = serde_json::from_str(listed).context("read wipefs' list")?;
+    let listed: Listed = serde_json::from_str(listed).context("cannot parse the output of wipefs")?;
     let mut kinds = Vec::new();
     for Signature { r#type: kind } in listed.signatures {
         if !kinds.contains(&kind) {

@@ -1,4 +1,4 @@
-//! A partition that has just been made, by its name.
+//! Waits for a newly created partition to appear, and finds its device by partition name.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 use super::table::entries;
 use super::{LIST, programs};
 
-/// How long a new partition may take to show.
+/// How long a new partition may take to appear.
 const APPEARS: Duration = Duration::from_secs(30);
 
-/// How soon after the end of a change to a table udev begins to have it read anew, on a slow machine.
+/// How long udev may take, on a slow machine, to start rereading a changed partition table.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// A disk's partition of this name, by the disk's own table, once it is there. udev is behind where a table has just changed: it may
-/// still know a partition's number by the name of another that had it before.
+/// Waits until the named partition of a disk exists and returns its device path. The name is looked
+/// up in the disk's own table, because udev may still associate the partition number with an old
+/// name after a change.
 pub async fn partition(disk: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let began = Instant::now();
     let path = disk.display().to_string();
@@ -27,20 +28,23 @@ pub async fn partition(disk: &Path, name: &str) -> anyhow::Result<PathBuf> {
         let waited = APPEARS.as_secs();
         anyhow::ensure!(
             began.elapsed() < APPEARS,
-            "{path} has no partition {name} after {waited} s"
+            "partition {name} did not appear on {path} within {waited} s"
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// Whether a partition stays. udev has the kernel read a table anew when whoever wrote it is done: all its partitions go and come back,
-/// and systemd takes what was mounted in between away again, with everything that needs it.
+/// Whether the partition's device stays in place.
+///
+/// udev makes the kernel reread a table when its writer closes the disk. All partitions then
+/// disappear and reappear, and systemd unmounts anything mounted in the meantime and stops the
+/// units that depend on it.
 async fn is_quiet(partition: &Path) -> bool {
     let name = partition.file_name().unwrap_or_default();
     let number = || std::fs::metadata(Path::new("/sys/class/block").join(name)).map(|it| it.ino());
     let before = number();
     for pause in [QUIET, Duration::ZERO] {
-        // Without udev nobody reads it anew.
+        // If udev is not running, nothing rereads the table.
         if let Err(error) = programs::run("udevadm", &["settle"], "", LIST).await {
             tracing::warn!("cannot wait for udev: {error:#}");
         }
@@ -49,7 +53,7 @@ async fn is_quiet(partition: &Path) -> bool {
     matches!((before, number()), (Ok(before), Ok(after)) if before == after)
 }
 
-/// Which device has that name there.
+/// Returns the device of the named partition from `sfdisk --json` output.
 fn named(table: &str, name: &str) -> anyhow::Result<Option<PathBuf>> {
     let mut entries = entries(table)?.into_iter();
     Ok(entries

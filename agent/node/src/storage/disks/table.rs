@@ -1,4 +1,5 @@
-//! A disk's own table of partitions, by `sfdisk`: the kernel and udev may be behind it.
+//! Reads and renames the entries of a disk's partition table with `sfdisk`. The kernel's and udev's
+//! view of the table may be out of date.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,35 +11,35 @@ use crate::host::programs;
 
 const TABLE: Duration = Duration::from_secs(60);
 
-/// One partition.
+/// A partition as listed by `sfdisk --json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Entry {
-    /// Its device.
+    /// The partition's device path.
     pub node: PathBuf,
-    /// Empty where it has none, as the next two.
+    /// The GPT partition name, or empty if there is none.
     #[serde(default)]
     pub name: String,
-    /// Its type.
+    /// The partition type, or empty if there is none.
     #[serde(default, rename = "type")]
     pub kind: String,
-    /// Its id.
+    /// The partition UUID, or empty if there is none.
     #[serde(default)]
     pub uuid: String,
-    /// In bytes, from the disk's beginning.
+    /// The offset from the start of the disk, in bytes.
     #[serde(default)]
     pub start: u64,
-    /// In bytes.
+    /// The partition size in bytes.
     #[serde(default)]
     pub size: u64,
 }
 
-/// All partitions of a disk.
+/// Reads all partitions from a disk's partition table.
 pub async fn read(disk: &Path) -> anyhow::Result<Vec<Entry>> {
     let path = disk.display().to_string();
     entries(&programs::run("sfdisk", &["--json", &path], "", TABLE).await?)
 }
 
-/// The same of `sfdisk`'s account.
+/// Parses `sfdisk --json` output, and converts offsets and sizes from sectors to bytes.
 pub fn entries(account: &str) -> anyhow::Result<Vec<Entry>> {
     #[derive(Deserialize)]
     struct Disk {
@@ -50,7 +51,7 @@ pub fn entries(account: &str) -> anyhow::Result<Vec<Entry>> {
         #[serde(default)]
         partitions: Vec<Entry>,
     }
-    let disk: Disk = serde_json::from_str(account).context("read the disk's partitions")?;
+    let disk: Disk = serde_json::from_str(account).context("cannot parse the partition table from sfdisk")?;
     let Table {
         sectorsize,
         mut partitions,
@@ -64,7 +65,8 @@ pub fn entries(account: &str) -> anyhow::Result<Vec<Entry>> {
 }
 
 impl Entry {
-    /// Gives it another name, and perhaps another id before. Each is one step: GPT has two copies, with checksums.
+    /// Sets the partition's UUID, if given, and then its name. Each change is atomic because GPT
+    /// keeps two checksummed copies.
     pub async fn call(&self, disk: &Path, name: &str, id: Option<&str>) -> anyhow::Result<()> {
         let (disk, node) = (disk.display().to_string(), self.node.to_string_lossy());
         let number = node
@@ -79,7 +81,7 @@ impl Entry {
             let words = ["--quiet", "--lock", what, &disk, number, value];
             programs::run("sfdisk", &words, "", TABLE)
                 .await
-                .with_context(|| format!("call partition {number} of {disk} {name}"))?;
+                .with_context(|| format!("cannot rename partition {number} of {disk} to {name}"))?;
         }
         Ok(())
     }

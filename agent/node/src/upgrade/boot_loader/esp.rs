@@ -1,4 +1,4 @@
-//! The partition that the boot loader is on.
+//! Mounts the EFI system partition (ESP) and inspects the kernel images on it.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,21 +13,24 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 use crate::host::firmware::variable;
 use crate::host::programs;
 
-/// Which partition the boot loader was started from, by systemd's boot loader interface.
+/// The EFI variable that identifies the partition from which the boot loader started, as defined by
+/// systemd's boot loader interface.
 pub const PARTITION: &str = "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
-/// The one on the disk that this system runs from, by the initrd's rule: another disk may have one of the same id.
+/// The ESP of the running system's disk, as linked by the initrd's udev rule. The UUID is not
+/// enough, because another disk may have the same one.
 pub const OWN: &str = "/dev/machined/esp";
 
 const SECURE_BOOT: &str = "SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
 
-/// Where it is mounted meanwhile.
+/// The temporary mount point of the ESP.
 const PLACE: &str = "/run/machined/esp";
 
-/// Where kernel images are on it: the one that was installed, which the boot loader also finds by itself, and later ones.
+/// The kernel image directories: the first for the installed image, which the boot loader finds
+/// automatically, and the second for upgrades.
 const IMAGES: [&str; 2] = ["EFI/Linux", "EFI/machined"];
 
-/// Where its file system says how large its sectors are.
+/// The offset of the sector size field in the FAT boot sector.
 const SECTOR: u64 = 11;
 
 const SET_UP: Duration = Duration::from_secs(30);
@@ -36,14 +39,15 @@ const FLAGS: MountFlags = MountFlags::NOSUID
     .union(MountFlags::NODEV)
     .union(MountFlags::NOEXEC);
 
-/// The most that a kernel image's arguments may be.
+/// The maximum length of a kernel image's command line, in bytes.
 const LONGEST: u32 = 8192;
 
-/// Mounted, for as long as it is held.
+/// A mounted EFI system partition. It is unmounted on drop.
 pub struct Esp(PathBuf);
 
 impl Esp {
-    /// That of the disk which started this machine; none where the kernel comes from elsewhere.
+    /// Mounts the ESP that this machine booted from. Returns `None` if the kernel was not loaded
+    /// from a disk.
     pub async fn booted() -> anyhow::Result<Option<Self>> {
         let Some(id) = variable(PARTITION) else {
             return Ok(None);
@@ -51,63 +55,65 @@ impl Esp {
         if Path::new(OWN).exists() {
             return Self::mount(Path::new(OWN)).await.map(Some);
         }
-        // Behind the attributes, in UTF-16.
+        // The value is the partition UUID in UTF-16.
         let id: Vec<_> = id.iter().copied().filter(|byte| *byte != 0).collect();
         let id = String::from_utf8_lossy(&id).to_ascii_lowercase();
         let device = PathBuf::from(format!("/dev/disk/by-partuuid/{}", id.trim()));
         Self::mount(&device).await.map(Some)
     }
 
-    /// That of a partition.
+    /// Mounts the ESP on `device` with synchronous writes.
     pub async fn mount(device: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(PLACE).with_context(|| format!("make {PLACE}"))?;
+        std::fs::create_dir_all(PLACE).with_context(|| format!("cannot create directory {PLACE}"))?;
         let flags = FLAGS | MountFlags::SYNCHRONOUS;
         let small = SmallSectors::of(device).await?;
         let source = small.as_ref().map_or(device, SmallSectors::path);
         let mounted = mount(source, PLACE, c"vfat", flags, None);
         if let Some(small) = small {
-            // It stays for as long as it is mounted.
+            // The kernel keeps a detached loop device until it is unmounted.
             small.give_back().await;
         }
-        mounted.with_context(|| format!("mount {}", device.display()))?;
+        mounted.with_context(|| format!("cannot mount {}", device.display()))?;
         Ok(Self(device.to_owned()))
     }
 
-    /// The disk that it is on.
+    /// Returns the device path of the disk that contains this ESP.
     pub fn disk(&self) -> anyhow::Result<PathBuf> {
         disk(&self.0)
     }
 
-    /// From now on what is written is on the disk when that is asked for: for large files.
+    /// Remounts the ESP without synchronous writes, for copying large files. The caller must then
+    /// sync explicitly.
     pub fn write_at_leisure(&self) -> anyhow::Result<()> {
-        mount_remount(PLACE, FLAGS, "").with_context(|| format!("mount {} anew", self.0.display()))
+        mount_remount(PLACE, FLAGS, "").with_context(|| format!("cannot remount {}", self.0.display()))
     }
 
-    /// Where it is.
+    /// Returns the mount point of the ESP.
     pub fn path(&self) -> &Path {
         Path::new(PLACE)
     }
 }
 
-/// The disk that a partition is on.
+/// Returns the device path of the disk that contains a partition.
 pub fn disk(partition: &Path) -> anyhow::Result<PathBuf> {
     let found = disk_of(partition).and_then(|disk| Some(Path::new("/dev").join(disk.file_name()?)));
-    found.with_context(|| format!("find the disk of {}", partition.display()))
+    found.with_context(|| format!("cannot find the disk that contains {}", partition.display()))
 }
 
-/// The same in sysfs.
+/// Returns the sysfs directory of the disk that contains a partition.
 fn disk_of(partition: &Path) -> Option<PathBuf> {
     let partition = partition.canonicalize().ok()?;
     let place = Path::new("/sys/class/block").join(partition.file_name()?);
     Some(place.canonicalize().ok()?.parent()?.to_owned())
 }
 
-/// What the partitions are called that are on the disk which this system runs from.
+/// Returns the partition names of the running system's disk.
 pub fn partition_names() -> Vec<String> {
     disk_of(Path::new(OWN)).map_or_else(Vec::new, |disk| names(&disk, Path::new(UDEV)))
 }
 
-/// What udev knows of devices: the kernel goes on with the names that partitions had when it read the table.
+/// The udev database. It is used because the kernel keeps the partition names from when it last
+/// read the table.
 const UDEV: &str = "/run/udev/data";
 
 fn names(disk: &Path, udev: &Path) -> Vec<String> {
@@ -132,8 +138,9 @@ impl Drop for Esp {
     }
 }
 
-/// A partition as a device with the sectors of its file system. Linux mounts none whose sectors are smaller than the disk's, and
-/// installs had that once.
+/// A loop device that presents a partition with the sector size of its file system. Linux cannot
+/// mount a file system whose sectors are smaller than the disk's, and earlier installs created such
+/// file systems.
 struct SmallSectors(PathBuf);
 
 impl SmallSectors {
@@ -143,7 +150,7 @@ impl SmallSectors {
             file.read_exact_at(&mut own, SECTOR)?;
             Ok(ioctl_blksszget(&file)?)
         });
-        let disks = disks.with_context(|| format!("read {}", device.display()))?;
+        let disks = disks.with_context(|| format!("cannot read the sector size of {}", device.display()))?;
         let own = u16::from_le_bytes(own);
         if u32::from(own) >= disks {
             return Ok(None);
@@ -166,21 +173,21 @@ impl SmallSectors {
     }
 }
 
-/// Whether the firmware starts only what is signed.
+/// Whether UEFI Secure Boot is enabled.
 pub fn secure_boot() -> bool {
     variable(SECURE_BOOT).is_some_and(|value| value.first() == Some(&1))
 }
 
-/// A kernel image on it.
+/// A unified kernel image on the ESP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KernelImage {
-    /// From the partition's root on: `EFI/Linux/machined-1.2.0.efi`.
+    /// The path relative to the ESP's root, such as `EFI/Linux/machined-1.2.0.efi`.
     pub path: String,
-    /// Its own arguments.
+    /// The kernel command line that is embedded in the image.
     pub arguments: String,
 }
 
-/// All kernel images there that can be read.
+/// Lists the readable kernel images on the ESP that is mounted at `root`.
 pub fn kernel_images(root: &Path) -> Vec<KernelImage> {
     let mut found = Vec::new();
     for folder in IMAGES {
@@ -196,7 +203,7 @@ pub fn kernel_images(root: &Path) -> Vec<KernelImage> {
                         path: format!("{folder}/{name}"),
                         arguments,
                     }),
-                    Err(error) => tracing::warn!("cannot read the arguments of {name}: {error:#}"),
+                    Err(error) => tracing::warn!("cannot read the command line of kernel image {name}: {error:#}"),
                 }
             }
         }
@@ -205,23 +212,23 @@ pub fn kernel_images(root: &Path) -> Vec<KernelImage> {
     found
 }
 
-/// The one that starts the `/usr` of this root hash, which is what a machine runs from.
+/// Returns the kernel image that boots the `/usr` with the given dm-verity root hash.
 pub fn kernel_image(root: &Path, usr: &str) -> anyhow::Result<KernelImage> {
     let all = kernel_images(root).into_iter();
     let mut starts = all.filter(|image| usr_hash(&image.arguments) == Some(usr));
     starts
         .next()
-        .context("the kernel image of this system is not beside the boot loader")
+        .context("the running system's kernel image is not on the boot partition")
 }
 
-/// The root hash that a kernel's arguments name.
+/// Returns the dm-verity root hash of `/usr` from a kernel command line.
 pub fn usr_hash(arguments: &str) -> Option<&str> {
     arguments
         .split_whitespace()
         .find_map(|word| word.strip_prefix("usrhash="))
 }
 
-/// The section `.cmdline` of a program for firmware.
+/// Reads the `.cmdline` section of a PE executable.
 fn arguments(image: &Path) -> anyhow::Result<String> {
     let file = File::open(image)?;
     let number = |at: u64| -> anyhow::Result<u32> {
@@ -229,7 +236,8 @@ fn arguments(image: &Path) -> anyhow::Result<String> {
         file.read_exact_at(&mut bytes, at)?;
         Ok(u32::from_le_bytes(bytes))
     };
-    // The header's place, behind its four letters: how many sections there are, and how long the part before them is.
+    // The COFF header follows the 4-byte PE signature. It holds the number of sections and the size
+    // of the optional header, which precedes the section table.
     let header = u64::from(number(0x3c)?) + 4;
     let sections = number(header)? >> 16;
     let first = header + 20 + u64::from(number(header + 16)? & 0xffff);
@@ -245,7 +253,7 @@ fn arguments(image: &Path) -> anyhow::Result<String> {
             return Ok(text.trim_end_matches('\0').trim().to_owned());
         }
     }
-    bail!("it has none")
+    bail!("the kernel image has no .cmdline section")
 }
 
 #[cfg(test)]

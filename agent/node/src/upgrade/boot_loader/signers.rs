@@ -1,5 +1,6 @@
-//! Whether firmware that starts only what is signed would start a kernel image. It is asked before one is written: each that is refused
-//! costs three restarts. Only names are compared, and the firmware itself judges the signature.
+//! Checks whether Secure Boot would accept a kernel image before the image is written, because a
+//! rejected image costs three reboots. Only signer names are compared; the firmware verifies the
+//! signature itself.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,25 +12,26 @@ use machine_pki::subject;
 use super::esp::secure_boot;
 use crate::host::firmware::variable;
 
-/// Whom the firmware believes, and whom a boot loader before ours does: lists of certificates.
+/// The EFI variables that list trusted certificates: the firmware's `db`, and the MOK list of a
+/// boot loader that runs before ours.
 const KNOWN: [&str; 2] = [
     "db-d719b2cb-3d3a-4596-a3bc-dad00e67656f",
     "MokListRT-605dab50-e046-4300-abb6-3dd810dd8b23",
 ];
 
-/// What a list of X.509 certificates begins with.
+/// The GUID that starts a signature list of X.509 certificates.
 const CERTIFICATES: [u8; 16] = [
     0xa1, 0x59, 0xc0, 0xa5, 0xe4, 0x94, 0xa7, 0x4a, 0x87, 0xb5, 0xab, 0x15, 0x5c, 0x2b, 0xf0, 0x72,
 ];
 
-/// Before each certificate of a list: whose it is.
+/// The size of the owner GUID that precedes each certificate in a list.
 const OWNER: usize = 16;
 
-/// The most that an image's signatures may be.
+/// The maximum size of an image's signatures, in bytes.
 const LONGEST: u32 = 1 << 20;
 
-/// Refuses an image that nobody has signed whom this machine's firmware believes. Where that cannot be told of the one that runs, either, it
-/// is tried.
+/// Fails if Secure Boot is on and the image has no signer that the firmware trusts. If no trusted
+/// signer is found in the running image either, the check is inconclusive and passes.
 pub fn judge(image: &Path, running: &Path) -> anyhow::Result<()> {
     if !secure_boot() {
         return Ok(());
@@ -37,14 +39,13 @@ pub fn judge(image: &Path, running: &Path) -> anyhow::Result<()> {
     let lists = KNOWN.iter().filter_map(|name| variable(name));
     let known: Vec<_> = lists.flat_map(|list| certificates(&list)).collect();
     let read = |path: &Path| {
-        signatures(path).with_context(|| format!("read the signatures of {}", path.display()))
+        signatures(path).with_context(|| format!("cannot read the signatures of {}", path.display()))
     };
     let (new, running) = (read(image)?, read(running)?);
     let names: Vec<_> = known.iter().filter_map(|der| subject(der)).collect();
     ensure!(
         fits(&names, &new, &running),
-        "this machine's firmware starts only what is signed by {}, and nobody of them has signed the release's kernel image: make the \
-         release with that key",
+        "Secure Boot on this machine trusts only {}, and none of them signed the release's kernel image: build the release with a trusted key",
         names
             .iter()
             .map(|(name, _)| name.as_str())
@@ -54,7 +55,8 @@ pub fn judge(image: &Path, running: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `known`: names, for people and as signatures have them.
+/// Whether the new image has a trusted signer, or the running image has none. Each item of
+/// `trusted` is a display name and its encoding in signatures.
 fn fits(known: &[(String, Vec<u8>)], new: &[u8], running: &[u8]) -> bool {
     let by_one = |signatures: &[u8]| {
         let has = |name: &[u8]| signatures.windows(name.len()).any(|part| part == name);
@@ -63,7 +65,8 @@ fn fits(known: &[(String, Vec<u8>)], new: &[u8], running: &[u8]) -> bool {
     by_one(new) || !by_one(running)
 }
 
-/// Those of a variable (UEFI, 32.4.1): lists one after the other, each of entries of one length.
+/// Extracts the certificates from an EFI variable (UEFI 32.4.1). The variable is a sequence of
+/// signature lists, each with entries of one fixed size.
 fn certificates(mut lists: &[u8]) -> Vec<Vec<u8>> {
     let number = |at: usize, bytes: &[u8]| {
         let bytes = bytes.get(at..at + 4)?.try_into().ok()?;
@@ -86,7 +89,7 @@ fn certificates(mut lists: &[u8]) -> Vec<Vec<u8>> {
     found
 }
 
-/// The signatures of a program for firmware; none where it has none.
+/// Reads the signatures of a PE executable. The result is empty if it is unsigned.
 fn signatures(image: &Path) -> anyhow::Result<Vec<u8>> {
     let file = File::open(image)?;
     let number = |at: u64| -> anyhow::Result<u32> {
@@ -94,10 +97,11 @@ fn signatures(image: &Path) -> anyhow::Result<Vec<u8>> {
         file.read_exact_at(&mut bytes, at)?;
         Ok(u32::from_le_bytes(bytes))
     };
-    // Behind its four letters and twenty bytes of header: the fifth of the places that 64-bit programs have at byte 112.
+    // Skip the 4-byte PE signature and the 20-byte COFF header. The certificate table is the fifth
+    // data directory; in 64-bit executables the directories start at byte 112.
     let place = u64::from(number(0x3c)?) + 24 + 112 + 4 * 8;
     let (at, length) = (number(place)?, number(place + 4)?);
-    ensure!(length <= LONGEST, "they have {length} bytes");
+    ensure!(length <= LONGEST, "the signatures are too large ({length} bytes)");
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, at.into())?;
     Ok(bytes)

@@ -1,5 +1,8 @@
-//! A new version says itself whether it takes this machine's config, before the machine is restarted with it. How it is asked is the same
-//! in all releases: `machined accepts`, the documents on its standard input, and its answer as JSON on standard output.
+//! Asks a new OS version whether it accepts this machine's config, before the machine reboots into
+//! it.
+//!
+//! The interface is the same in all releases: `machined accepts` reads the config on standard input
+//! and prints its result as JSON.
 
 use std::io::Read;
 use std::path::Path;
@@ -25,47 +28,49 @@ use crate::upgrade::boot_loader::esp;
 
 const ANSWERS: Duration = Duration::from_secs(120);
 
-/// Where the other `/usr` is mounted meanwhile.
+/// The temporary mount point of the other version's `/usr`.
 const PLACE: &str = "/run/machined/other-usr";
 
-/// In a `/usr`: what loads programs, and their libraries.
+/// The path of the dynamic loader, relative to `/usr`.
 const LOADER: &str = "lib/x86_64-linux-gnu/ld-linux-x86-64.so.2";
 const LIBRARIES: &str = "lib/x86_64-linux-gnu";
 
 const KUBERNETES_VERSION: &str = "lib/kubernetes/version";
 
-/// The agent cannot mount a partition, so this unit runs [`check_inactive`].
+/// The agent cannot mount a partition, so this unit runs [`check_inactive_slot`].
 const CHECK_UNIT: &str = "machined-release@check.service";
 const CHECK_RESULT: &str = "/run/machined/release-check";
 
-/// What a version says.
+/// The JSON output of `machined accepts`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Answer {
-    /// Each with its place; none where it takes all.
+    /// The config problems, each with its location. Empty if the version accepts the config.
     refused: Vec<String>,
 }
 
-/// Asks the version that was just written, whose `/usr` is on the first of these partitions.
+/// Checks that the newly written version accepts this machine's config. Its `/usr` is on the first
+/// of the partitions.
 pub async fn ask(idle: &[Idle], manifest: &Manifest) -> anyhow::Result<()> {
     tell(&Progress {
-        step: "asking it about the config".to_owned(),
+        step: "checking the config against the new version".to_owned(),
         percent: 96,
         ..Progress::default()
     });
-    let usr = &idle.first().context("the release has no /usr")?.entry.node;
+    let usr = &idle.first().context("the release has no /usr partition")?.entry.node;
     let version = manifest.version;
     let problems = problems_of(usr, Some(&manifest.kubernetes)).await;
     let problems = problems
         .with_context(|| format!("version {version} cannot check this machine's config"))?;
     ensure!(
         problems.is_empty(),
-        "version {version} does not take this machine's config:\n{}",
+        "version {version} does not accept this machine's config:\n{}",
         problems.join("\n")
     );
     Ok(())
 }
 
-/// Has the version in the inactive slot check the config, and leaves its answer for [`config_problems`].
+/// Has the version in the inactive slot check the config, and saves the result for
+/// [`config_problems`].
 pub(super) async fn check_inactive() -> anyhow::Result<()> {
     let name = format!(
         "{USR}{}",
@@ -73,7 +78,7 @@ pub(super) async fn check_inactive() -> anyhow::Result<()> {
     );
     let partitions = table::read(&esp::disk(Path::new(esp::OWN))?).await?;
     let usr = partitions.iter().find(|partition| partition.name == name);
-    let usr = usr.with_context(|| format!("there is no partition {name}"))?;
+    let usr = usr.with_context(|| format!("the system disk has no partition {name}"))?;
     let refused = problems_of(&usr.node, None).await?;
     Ok(files::set_note(
         Path::new(CHECK_RESULT),
@@ -81,7 +86,7 @@ pub(super) async fn check_inactive() -> anyhow::Result<()> {
     )?)
 }
 
-/// Returns what the version in the inactive slot refuses in this machine's config.
+/// Returns the problems that the version in the inactive slot finds in this machine's config.
 pub async fn config_problems(systemd: &Systemd) -> anyhow::Result<Vec<String>> {
     files::forget_note(Path::new(CHECK_RESULT))?;
     systemd.start(CHECK_UNIT).await?;
@@ -95,15 +100,15 @@ async fn problems_of(usr: &Path, kubernetes: Option<&str>) -> anyhow::Result<Vec
         Path::new(paths::LEDGER),
         crate::boot::clock(),
     )?)?;
-    std::fs::create_dir_all(PLACE).with_context(|| format!("make {PLACE}"))?;
+    std::fs::create_dir_all(PLACE).with_context(|| format!("cannot create directory {PLACE}"))?;
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
-    mount(usr, PLACE, c"erofs", flags, None).with_context(|| format!("mount {}", usr.display()))?;
+    mount(usr, PLACE, c"erofs", flags, None).with_context(|| format!("cannot mount {}", usr.display()))?;
     let at = |path: &str| format!("{PLACE}/{path}");
     let problems = async {
         let kubernetes = match kubernetes {
             Some(version) => version.to_owned(),
             None => std::fs::read_to_string(at(KUBERNETES_VERSION))
-                .context("read its Kubernetes version")?,
+                .context("cannot read the Kubernetes version of the other slot")?,
         };
         let words = [
             "--library-path",
@@ -115,7 +120,7 @@ async fn problems_of(usr: &Path, kubernetes: Option<&str>) -> anyhow::Result<Vec
         let mut problems = Vec::new();
         for config in &configs {
             let output = programs::run(&at(LOADER), &words, config.text.expose(), ANSWERS).await?;
-            let answer: Answer = serde_json::from_str(&output).context("read its answer")?;
+            let answer: Answer = serde_json::from_str(&output).context("cannot parse the output of machined accepts")?;
             let number = config.generation.number;
             problems.extend(
                 answer
@@ -127,13 +132,14 @@ async fn problems_of(usr: &Path, kubernetes: Option<&str>) -> anyhow::Result<Vec
         anyhow::Ok(problems)
     };
     let problems = problems.await;
-    unmount(PLACE, UnmountFlags::DETACH).with_context(|| format!("unmount {PLACE}"))?;
+    unmount(PLACE, UnmountFlags::DETACH).with_context(|| format!("cannot unmount {PLACE}"))?;
     problems
 }
 
-/// Returns the config in force, and the one that the next boot uses if that is another: a staged config, or the one before a try.
+/// Returns the active config and, if it differs, the config of the next boot: a staged config, or
+/// the last confirmed config during a try.
 fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<Entry>>> {
-    let current = ledger.current().context("there is no config")?;
+    let current = ledger.current().context("this machine has no config")?;
     let lasting =
         |(_, state): &(Generation, State)| matches!(state, State::Confirmed | State::Staged);
     let generations = ledger.list().into_iter().filter(lasting);
@@ -143,15 +149,17 @@ fn configs_to_check(ledger: &Ledger) -> anyhow::Result<Vec<Arc<Entry>>> {
     Ok([current].into_iter().chain(other).collect())
 }
 
-/// The other side of it: reads documents, and says what this version has against them.
+/// Implements `machined accepts`: reads a config from standard input and prints the problems that
+/// this version finds in it.
 pub fn accepts() -> anyhow::Result<()> {
     let mut text = Vec::new();
     std::io::stdin()
         .lock()
         .take(2 * machined_proto::DOCUMENT_LIMIT as u64)
         .read_to_end(&mut text)
-        .context("read the config")?;
-    // It runs from its own `/usr`, wherever that is mounted, on a machine that runs another.
+        .context("cannot read the config from standard input")?;
+    // This binary runs from its own `/usr`, mounted at an arbitrary path on a machine that runs
+    // another version.
     let mut words = std::env::args();
     let usr = words
         .next()
@@ -173,13 +181,14 @@ pub fn accepts() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `pins`, `runs`: what the machine keeps to, and the image that it runs now.
+/// Returns the config's problems for the image `own`. `pins` holds the machine's stored minor
+/// versions, and `running_image` is the image that it runs now.
 fn refused(text: &[u8], own: Option<&Image>, pins: Pins, runs: Option<Image>) -> Vec<String> {
     let config = match machine_config::read_stored(text) {
         Err(problems) => return problems.iter().map(ToString::to_string).collect(),
         Ok(bundle) => bundle.config,
     };
-    // An earlier agent has kept none.
+    // An older agent stored no minor versions, so derive them from the running image.
     let pins = match runs.filter(|_| !pins.hold_kubernetes()) {
         Some(runs) => pins
             .clone()
@@ -188,7 +197,7 @@ fn refused(text: &[u8], own: Option<&Image>, pins: Pins, runs: Option<Image>) ->
     };
     let misfit = own.and_then(|own| pins.misfit(&config, own));
     misfit
-        .map(|misfit| format!("{}; write {}", misfit.why, misfit.instead))
+        .map(|misfit| format!("{}; specify Kubernetes {} in the config", misfit.why, misfit.instead))
         .into_iter()
         .collect()
 }

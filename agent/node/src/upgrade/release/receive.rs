@@ -1,4 +1,5 @@
-//! A release's parts come in, from a workstation or a control plane. Errors are what the sender is told.
+//! Receives the parts of a release from a workstation or a control plane machine. Errors are
+//! returned to the sender as gRPC statuses.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,10 +17,11 @@ use tonic::Status;
 use super::RECEIVED;
 use crate::durable;
 
-/// How long a sender may send nothing.
+/// How long the sender may be idle before the upload fails.
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Keeps each part once it is what the manifest says, and then that all is there. `came` hears each further per cent.
+/// Stores each part in `dir` and verifies it against the manifest, then marks the release as
+/// received. Calls `on_progress` whenever the percentage increases.
 pub async fn receive(
     folder: &Path,
     manifest: &Manifest,
@@ -40,8 +42,8 @@ async fn write_parts(
     mut blobs: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
     came: impl Fn(u32),
 ) -> Result<(), Status> {
-    let failed = |e: std::io::Error| Status::internal(format!("cannot keep the release: {e}"));
-    // What an earlier one has left takes the room of this one.
+    let failed = |e: std::io::Error| Status::internal(format!("cannot store the release: {e}"));
+    // Remove any earlier release to free its space.
     let _ = std::fs::remove_dir_all(folder);
     durable::make_directories(folder).map_err(failed)?;
     let (all, mut done, mut told) = (manifest.bytes().max(1), 0, 0);
@@ -68,12 +70,12 @@ async fn write_parts(
         }
         if HEXLOWER.encode(&digest.finalize()) != part.sha256 {
             let why = format!(
-                "{} is not what the release was signed with: is its file damaged?",
+                "release part {} does not match its signed checksum: the release file may be damaged",
                 part.name
             );
             return Err(Status::invalid_argument(why));
         }
-        // The last write's error is told by this alone.
+        // Only `flush` reports an error from the last write.
         file.flush().await.map_err(failed)?;
         file.sync_all().await.map_err(failed)?;
     }
@@ -81,7 +83,8 @@ async fn write_parts(
     durable::replace(&folder.join(RECEIVED), &received, 0o600).map_err(failed)
 }
 
-/// What a message brings of the parts: nothing where it is a second head.
+/// Returns the release data in an upload message. The result is empty if the message is another
+/// header.
 pub fn blob(message: PrepareUpgradeRequest) -> Vec<u8> {
     match message.part {
         Some(Part::Blob(blob)) => blob,
@@ -94,7 +97,7 @@ async fn next(
 ) -> Result<Vec<u8>, Status> {
     let silent = |_| {
         Status::deadline_exceeded(format!(
-            "nothing of the release came for {} s",
+            "no release data was received for {} s",
             SILENCE.as_secs()
         ))
     };
@@ -102,7 +105,7 @@ async fn next(
         .await
         .map_err(silent)?;
     let next = next.transpose()?.filter(|blob| !blob.is_empty());
-    next.ok_or_else(|| Status::invalid_argument("the release ended too early: is its file whole?"))
+    next.ok_or_else(|| Status::invalid_argument("the release upload ended early: the release file may be truncated"))
 }
 
 #[cfg(test)]

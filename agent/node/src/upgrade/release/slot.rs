@@ -1,4 +1,4 @@
-//! The partitions of a disk that has two systems.
+//! Finds, clears and activates the partitions of the inactive A/B slot.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,21 +10,23 @@ use super::write::is_half;
 use crate::host::programs;
 use crate::storage::disks::table::{self, Entry};
 
-/// What udev allows one event. Each change of the table has it read every partition of the disk again.
+/// udev's own timeout for one event. Every change to the table makes udev reread all partitions of
+/// the disk.
 const UDEV: Duration = Duration::from_secs(180);
 
-/// What a partition is called that has nothing to start.
+/// The GPT name of a slot partition that contains no OS version.
 pub const EMPTY: &str = "_empty";
 
-/// One that nothing runs from.
+/// A partition of the inactive slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Idle {
     disk: PathBuf,
-    /// Where it is.
+    /// The partition's entry in the partition table.
     pub entry: Entry,
 }
 
-/// The partition of this kind that the system with this root hash does not run from.
+/// Returns the partition of type `kind` that the running system does not use. `running` is the root
+/// hash of the running `/usr`.
 pub async fn idle(disk: &Path, kind: &str, running: &str) -> anyhow::Result<Idle> {
     choose(disk, table::read(disk).await?, kind, running)
 }
@@ -35,21 +37,21 @@ fn choose(disk: &Path, partitions: Vec<Entry>, kind: &str, running: &str) -> any
         .into_iter()
         .filter(|entry| entry.kind.eq_ignore_ascii_case(kind))
         .collect();
-    // Without it this is another disk than the one that runs.
+    // If no partition belongs to the running system, this is the wrong disk.
     of_kind
         .iter()
         .find(|entry| runs(entry))
-        .with_context(|| format!("this system does not run from {}", disk.display()))?;
+        .with_context(|| format!("the running system is not on disk {}", disk.display()))?;
     let idle = of_kind.iter().find(|entry| !runs(entry));
     let idle =
-        idle.with_context(|| format!("{} has no room for a second system", disk.display()))?;
+        idle.with_context(|| format!("disk {} has no partition for a second A/B slot", disk.display()))?;
     Ok(Idle {
         disk: disk.to_owned(),
         entry: idle.clone(),
     })
 }
 
-/// Leaves no system on a disk but the one with this root hash.
+/// Marks every slot on the disk as empty, except the slot with the root hash `running`.
 pub async fn clear_all(disk: &Path, running: &str) -> anyhow::Result<()> {
     for entry in table::read(disk).await? {
         if entry.name.starts_with(super::USR) && !is_half(running, &entry.uuid) {
@@ -65,24 +67,26 @@ pub async fn clear_all(disk: &Path, running: &str) -> anyhow::Result<()> {
 }
 
 impl Idle {
-    /// Nothing finds a system there any more.
+    /// Marks the partition as empty by giving it the empty name and a random UUID.
     pub async fn clear(&self) -> anyhow::Result<()> {
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("make an id")?;
+        let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("cannot generate a random partition UUID")?;
         self.call(EMPTY, id.trim()).await
     }
 
-    /// The system that is there now is found.
+    /// Gives the partition the release's name and UUID, which makes the written version
+    /// discoverable.
     pub async fn give(&self, to: &Partition) -> anyhow::Result<()> {
         self.call(&to.name, &to.id).await
     }
 
     async fn call(&self, name: &str, id: &str) -> anyhow::Result<()> {
         self.entry.call(&self.disk, name, Some(id)).await?;
-        // The agent knows versions by what udev knows, and is asked to start one the moment that this has ended.
+        // Wait for udev, because the agent reads versions from udev and may be asked to boot this
+        // version immediately.
         let node = self.entry.node.display().to_string();
         programs::run("udevadm", &["trigger", "--settle", &node], "", UDEV)
             .await
-            .with_context(|| format!("have udev read the name of {node}"))?;
+            .with_context(|| format!("cannot make udev reread the partition name of {node}"))?;
         Ok(())
     }
 }

@@ -1,5 +1,8 @@
-//! A release gets onto the disk. Nothing of the system that runs is touched: the other one's starts and kernel images go first, then its
-//! partitions lose their ids, so that nothing half is ever found; what is written is read back, and only then called by its name.
+//! Writes a received release to the inactive slot, without touching the running system.
+//!
+//! The other version's boot entries and kernel images are removed first. Its partitions then lose
+//! their UUIDs, so that a half-written slot is never found. The new data is read back and verified
+//! before the partitions get their names.
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
@@ -22,23 +25,24 @@ use crate::upgrade::boot_loader::{self, esp, signers};
 
 const PIECE: usize = 1 << 20;
 
-/// Written between two waits for the disk, so that progress is the disk's.
+/// The number of bytes written between syncs, so that progress reflects the disk rather than the
+/// page cache.
 const SYNCED: u64 = 32 << 20;
 
-/// Where the boot loader's list has its images from by itself.
+/// The directory in which the boot loader finds kernel images without a boot entry.
 const LISTED: &str = "EFI/Linux/";
 
-/// Writes the release that was received into `folder`.
+/// Writes the release that was received into `dir` to the inactive slot.
 pub async fn write(folder: &Path) -> anyhow::Result<()> {
     let manifest: Manifest = read(folder.join(RECEIVED))?;
     let esp = Esp::booted()
         .await?
-        .context("this machine's kernel comes from outside its disk")?;
+        .context("this machine does not boot from its own disk")?;
     let running = cmdline::read();
-    let usr = esp::usr_hash(&running).context("the kernel does not say which system it runs")?;
+    let usr = esp::usr_hash(&running).context("the kernel command line has no usrhash=, so the running system cannot be identified")?;
     ensure!(
         !manifest.partitions().any(|(_, to)| is_half(usr, &to.id)),
-        "release {} is the system that runs here, by another number",
+        "release {} has the same contents as the running system under a different version number",
         manifest.version
     );
     let runs = esp::kernel_image(esp.path(), usr)?;
@@ -51,11 +55,11 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
     forget(&folder.join(READY))?;
     clear_starts(esp.path(), usr)?;
     let images = manifest.files().map(|(part, _)| part.bytes).sum::<u64>();
-    let free = statvfs(esp.path()).context("look at the boot loader's partition")?;
+    let free = statvfs(esp.path()).context("cannot read the free space of the boot partition")?;
     let free = free.f_bavail.saturating_mul(free.f_frsize);
     ensure!(
         images <= free,
-        "the boot loader's partition has {} MB left, and the kernel image has {}: something else lies there",
+        "the boot partition has {} MB free, but the kernel image needs {} MB: other files are using the space",
         free / 1_000_000,
         images / 1_000_000
     );
@@ -65,7 +69,7 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
         let place = slot::idle(&disk, &to.kind, usr).await?;
         ensure!(
             part.bytes <= place.entry.size,
-            "{} has {} bytes, and its partition {}",
+            "release part {} has {} bytes, but its partition has only {}",
             part.name,
             part.bytes,
             place.entry.size
@@ -91,7 +95,7 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
         place.give(to).await?;
     }
     durable::replace(&folder.join(READY), &serde_json::to_vec(&manifest)?, 0o600)
-        .context("note that the release is written")?;
+        .context("cannot record that the release is staged")?;
     forget(&folder.join(RECEIVED))?;
     for part in &manifest.parts {
         forget(&folder.join(&part.name))?;
@@ -104,13 +108,15 @@ pub async fn write(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a partition's id is half of a root hash.
+/// Whether a partition UUID equals the first or second half of a dm-verity root hash, which ties
+/// the partition to that system.
 pub(super) fn is_half(hash: &str, id: &str) -> bool {
     let id = id.to_ascii_lowercase().replace('-', "");
     id.len() == 32 && (hash.starts_with(&id) || hash.ends_with(&id))
 }
 
-/// Only the running system is left to start, and it does not depend on another's.
+/// Removes the boot entries and kernel images of other versions, after making sure that the running
+/// system can boot without them.
 fn clear_starts(root: &Path, usr: &str) -> anyhow::Result<()> {
     let running = esp::kernel_image(root, usr)?;
     let there = boot_loader::all(root)?;
@@ -119,9 +125,9 @@ fn clear_starts(root: &Path, usr: &str) -> anyhow::Result<()> {
         .partition(|start| start.what.image == running.path);
     ensure!(
         !own.iter().any(|start| start.is_try()),
-        "what this machine starts next has yet to prove itself: reboot it first, or wait for its verdict"
+        "a boot entry is still on trial: reboot the machine first, or wait for its health checks to finish"
     );
-    // The boot loader finds no image of ours by itself, but for the one that was installed.
+    // Without an entry, the boot loader finds only the originally installed kernel image.
     if starts::first(&there).is_none_or(|first| first.what.image != running.path)
         && !running.path.starts_with(LISTED)
     {
@@ -144,7 +150,7 @@ fn clear_starts(root: &Path, usr: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Only this system is left to start, with no arguments but its own.
+/// Replaces all boot entries with one that boots the running system without extra kernel arguments.
 pub(super) fn plain_start(root: &Path, usr: &str) -> anyhow::Result<()> {
     let there = boot_loader::all(root)?;
     let what = What {
@@ -165,10 +171,11 @@ fn forget(path: &Path) -> anyhow::Result<()> {
         gone => gone,
     };
     gone.and_then(|()| path.parent().map_or(Ok(()), durable::sync))
-        .with_context(|| format!("remove {}", path.display()))
+        .with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// How much of the work is done; each byte is written and read back.
+/// Tracks and reports staging progress. Each byte counts twice, because it is written and then read
+/// back.
 #[derive(Debug, Default)]
 struct Done {
     bytes: u64,
@@ -193,21 +200,21 @@ impl Done {
 
 fn copy(folder: &Path, part: &Part, to: &Path, done: &mut Done) -> anyhow::Result<()> {
     let from = folder.join(&part.name);
-    let source = File::open(&from).with_context(|| format!("open {}", from.display()))?;
+    let source = File::open(&from).with_context(|| format!("cannot open {}", from.display()))?;
     let target = OpenOptions::new()
         .read(true)
         .write(true)
         .open(to)
-        .with_context(|| format!("open {}", to.display()))?;
+        .with_context(|| format!("cannot open {}", to.display()))?;
     let (mut piece, mut at, mut unsynced) = (vec![0; PIECE], 0, 0);
     loop {
         let read = source
             .read_at(&mut piece, at)
-            .with_context(|| format!("read {}", from.display()))?;
+            .with_context(|| format!("cannot read {}", from.display()))?;
         if read == 0 {
             break;
         }
-        let fail = || format!("write {} to {}", part.name, to.display());
+        let fail = || format!("cannot write {} to {}", part.name, to.display());
         target.write_all_at(&piece[..read], at).with_context(fail)?;
         at += read as u64;
         unsynced += read as u64;
@@ -219,13 +226,13 @@ fn copy(folder: &Path, part: &Part, to: &Path, done: &mut Done) -> anyhow::Resul
     }
     target
         .sync_all()
-        .with_context(|| format!("write {} to {}", part.name, to.display()))?;
+        .with_context(|| format!("cannot write {} to {}", part.name, to.display()))?;
     proven(&target, part, to, done)
 }
 
-/// What the disk has is what was written: not what the kernel remembers of it.
+/// Reads a part back from the disk, bypassing the page cache, and verifies its checksum.
 fn proven(target: &File, part: &Part, at: &Path, done: &mut Done) -> anyhow::Result<()> {
-    let read = || format!("read {} back from {}", part.name, at.display());
+    let read = || format!("cannot read {} back from {}", part.name, at.display());
     fadvise(target, 0, None, Advice::DontNeed).with_context(read)?;
     let (mut digest, mut piece, mut place) = (Sha256::new(), vec![0; PIECE], 0);
     while place < part.bytes {
@@ -235,33 +242,34 @@ fn proven(target: &File, part: &Part, at: &Path, done: &mut Done) -> anyhow::Res
         let found = target
             .read_at(&mut piece[..left], place)
             .with_context(read)?;
-        ensure!(found > 0, "{}: it ends too early", read());
+        ensure!(found > 0, "{}: unexpected end of file", read());
         digest.update(&piece[..found]);
         place += found as u64;
-        done.more(found, "reading back");
+        done.more(found, "verifying written data");
     }
     ensure!(
         HEXLOWER.encode(&digest.finalize()) == part.sha256,
-        "{} has not kept what was written to it: see machinectl dmesg, the disk may be bad",
+        "the data read back from {} differs from the data that was written; the disk may be faulty, see machinectl dmesg",
         at.display()
     );
     Ok(())
 }
 
-/// A file that the boot loader sees when it is whole.
+/// Copies a kernel image to the ESP under a temporary name, so that the boot loader sees only the
+/// complete file.
 fn image(folder: &Path, part: &Part, to: &Path, done: &mut Done) -> anyhow::Result<()> {
-    let above = to.parent().context("an image lies in a folder")?;
-    durable::make_directories(above).with_context(|| format!("make {}", above.display()))?;
+    let above = to.parent().context("the kernel image path has no parent directory")?;
+    durable::make_directories(above).with_context(|| format!("cannot create directory {}", above.display()))?;
     let half = to.with_extension("part");
     forget(&half)?;
-    File::create(&half).with_context(|| format!("write {}", half.display()))?;
+    File::create(&half).with_context(|| format!("cannot create {}", half.display()))?;
     let written = copy(folder, part, &half, done).and_then(|()| {
         durable::rename(&half, to)
             .and_then(|()| durable::sync(above))
-            .with_context(|| format!("write {}", to.display()))
+            .with_context(|| format!("cannot write {}", to.display()))
     });
     if written.is_err() {
-        // The room is the next one's.
+        // Free the space for the next attempt.
         let _ = forget(&half);
     }
     written

@@ -1,4 +1,5 @@
-//! What a rollout asks of the cluster: who belongs to it, and what the objects of its gates say.
+//! Queries the Kubernetes API for a rollout: the list of nodes, and the state of the objects that
+//! its gates wait for.
 
 use std::net::IpAddr;
 
@@ -9,10 +10,11 @@ use serde_json::Value;
 
 use crate::kube::{ALL_NODES, KubeClient, List, NodeObject, collection, escaped};
 
-/// How `PRETTY_NAME` of the image's os-release begins, which kubelet reports.
+/// The prefix of `PRETTY_NAME` in the image's os-release. kubelet reports that name as the node's
+/// OS image.
 const OURS: &str = "machined";
 
-/// Objects that are asked for at once.
+/// The number of objects requested per page.
 const PAGE: usize = 100;
 
 async fn nodes(client: &KubeClient) -> Result<Vec<NodeObject>, String> {
@@ -26,7 +28,8 @@ fn is_ours(node: &NodeObject) -> bool {
     node.status.node_info.os_image.starts_with(OURS)
 }
 
-/// All nodes, with or without an agent, on or off.
+/// Returns the kubelet minor version of every node, including nodes that are down or do not run
+/// machined.
 pub(crate) async fn kubelets(client: &KubeClient) -> Result<Vec<skew::Node>, String> {
     let node = |node: &NodeObject| skew::Node {
         name: node.metadata.name.clone(),
@@ -36,7 +39,8 @@ pub(crate) async fn kubelets(client: &KubeClient) -> Result<Vec<skew::Node>, Str
     Ok(nodes(client).await?.iter().map(node).collect())
 }
 
-/// All nodes, and these machines of role `etcd` by name and address.
+/// Lists the machines of a rollout: all nodes, plus the given names and addresses of machines with
+/// role `etcd`. Nodes that do not run machined are listed separately.
 pub async fn list(client: &KubeClient, etcd: Vec<(String, IpAddr)>) -> Result<Listing, String> {
     let (ours, others): (Vec<_>, Vec<_>) = nodes(client).await?.into_iter().partition(is_ours);
     let ours = ours.iter().map(NodeObject::peer).map(|node| Listed {
@@ -65,21 +69,22 @@ pub async fn list(client: &KubeClient, etcd: Vec<(String, IpAddr)>) -> Result<Li
     })
 }
 
-/// Why a gate is closed. The error: it cannot be told, for there is no such object or no answer.
+/// Returns the reason why a gate is closed, or `None` if it is open. Fails if no object matches or
+/// the API request fails.
 pub async fn closed(client: &KubeClient, gate: &Gate) -> Result<Option<String>, String> {
     match state(client, gate).await? {
         GateState::Open(_) => Ok(None),
         GateState::Closed(reason) => Ok(Some(reason)),
-        GateState::NoObjects => Err(format!("--wait-for '{gate}': there is no such object")),
+        GateState::NoObjects => Err(format!("--wait-for '{gate}': no matching object exists")),
     }
 }
 
-/// Describes what a gate finds now, for a dry run.
+/// Describes the current state of a gate, for a dry run.
 pub async fn describe(client: &KubeClient, gate: &Gate) -> String {
     match state(client, gate).await {
         Ok(GateState::Open(found)) => format!("gate '{gate}' is open: {found}"),
         Ok(GateState::Closed(reason)) => format!("gate '{gate}' is closed: {reason}"),
-        Ok(GateState::NoObjects) => format!("gate '{gate}' is closed: there is no such object"),
+        Ok(GateState::NoObjects) => format!("gate '{gate}' is closed: no matching object exists"),
         Err(error) => error,
     }
 }
@@ -95,7 +100,7 @@ async fn state(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
     .await;
     let path = path.map_err(|e| fail(e.to_string()))?;
     let mut path = path.ok_or_else(|| {
-        fail("the cluster has no such resource: kubectl api-resources lists them".to_owned())
+        fail("the cluster has no such resource type; list the types with kubectl api-resources".to_owned())
     })?;
     path += &format!("?limit={PAGE}");
     let name = gate
@@ -128,7 +133,7 @@ async fn state(client: &KubeClient, gate: &Gate) -> Result<GateState, String> {
     }
 }
 
-/// Why the first of them that is not open is not.
+/// Succeeds if all gates are open. Otherwise returns the reason for the first gate that is not.
 pub async fn gates(client: &KubeClient, gates: &[Gate]) -> Result<(), String> {
     for gate in gates {
         closed(client, gate).await?.map_or(Ok(()), Err)?;

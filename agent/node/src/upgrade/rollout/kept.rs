@@ -1,4 +1,5 @@
-//! The release of the open rollout, which each control plane keeps for the machines that have yet to get it.
+//! Caches the release of the open rollout on each control plane machine, to serve the machines that
+//! do not have it yet.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -21,27 +22,28 @@ use crate::upgrade::release;
 
 const PARTS: &str = "parts";
 
-/// The last is written last and removed first: with it all is there.
+/// The release's metadata files. The manifest is written last and removed first, so its presence
+/// means that the release is complete.
 const HEAD: [&str; 4] = ["keys.pem", "keys.sig", "manifest.sig", "manifest.json"];
 
-/// Sent at once.
+/// The number of bytes sent per message.
 const PIECE: u64 = 256 << 10;
 
-/// A folder for one release.
+/// A directory that caches one release.
 #[derive(Debug, Clone)]
 pub struct Kept {
     folder: PathBuf,
     changing: Arc<Mutex<()>>,
 }
 
-/// The right to change it.
+/// Exclusive write access to the release cache.
 #[derive(Debug)]
 pub struct Changing {
     folder: PathBuf,
     _alone: OwnedMutexGuard<()>,
 }
 
-/// One that is there.
+/// A complete release in the cache.
 #[derive(Debug, Clone)]
 pub struct Release {
     head: UpgradeWish,
@@ -49,7 +51,7 @@ pub struct Release {
 }
 
 impl Kept {
-    /// In this folder, which need not be there.
+    /// Creates a cache in `dir`. The directory does not have to exist yet.
     pub fn new(folder: &Path) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -57,7 +59,7 @@ impl Kept {
         }
     }
 
-    /// The one whose manifest has this digest.
+    /// Returns the cached release if its manifest has the digest `wanted`.
     pub fn open(&self, wanted: &str) -> Option<Release> {
         let [keys, keys_signatures, manifest_signatures, manifest] =
             HEAD.map(|name| std::fs::read(self.folder.join(name)).ok());
@@ -78,7 +80,7 @@ impl Kept {
         })
     }
 
-    /// Unless somebody else changes it now.
+    /// Locks the cache for writing. Returns `None` if it is already locked.
     pub fn change(&self) -> Option<Changing> {
         let alone = Arc::clone(&self.changing).try_lock_owned().ok()?;
         Some(Changing {
@@ -87,7 +89,7 @@ impl Kept {
         })
     }
 
-    /// Once nobody else does.
+    /// Waits until the cache is unlocked, then locks it for writing.
     pub async fn wait(&self) -> Changing {
         Changing {
             folder: self.folder.clone(),
@@ -95,7 +97,8 @@ impl Kept {
         }
     }
 
-    /// Where a machine says that a part is not what it should be. Its word alone is not enough: the copy may be the last.
+    /// Verifies the cached release and removes it if it is damaged. A machine's report of a bad
+    /// part is not enough, because this may be the last copy.
     pub(super) async fn forget_if_damaged(&self) {
         let Some(changing) = self.change() else {
             return;
@@ -114,7 +117,8 @@ impl Kept {
 }
 
 impl Changing {
-    /// Why this release has no room: it is there a second time while this machine is prepared.
+    /// Returns an error message if the disk has too little space for the release. Twice its size is
+    /// needed, because this machine holds a second copy while it stages the release.
     pub fn no_room(&self, manifest: &Manifest) -> Option<String> {
         let room = rustix::fs::statvfs(self.folder.parent()?).ok()?;
         let parts = std::fs::read_dir(self.folder.join(PARTS))
@@ -132,7 +136,8 @@ impl Changing {
         )
     }
 
-    /// Keeps a release in the place of whatever is there. Of one that does not come whole nothing stays.
+    /// Receives a release and replaces the cached one. If the transfer fails, the cache is left
+    /// empty.
     pub async fn receive(
         &self,
         head: &UpgradeWish,
@@ -143,7 +148,7 @@ impl Changing {
         if let Some(why) = self.no_room(&manifest) {
             return Err(Status::failed_precondition(why));
         }
-        let failed = |e: std::io::Error| Status::internal(format!("cannot keep the release: {e}"));
+        let failed = |e: std::io::Error| Status::internal(format!("cannot store the release: {e}"));
         self.forget().map_err(failed)?;
         let kept = async {
             release::receive(&self.folder.join(PARTS), &manifest, blobs, came).await?;
@@ -187,7 +192,7 @@ impl Changing {
         })
     }
 
-    /// Gives its room back.
+    /// Deletes the cached release.
     pub fn forget(&self) -> std::io::Result<()> {
         if !self.folder.exists() {
             return Ok(());
@@ -202,7 +207,8 @@ impl Changing {
 }
 
 impl Release {
-    /// As `PrepareUpgrade` takes it. What cannot be read is missing at the other end, which says so.
+    /// Streams the release as `PrepareUpgrade` messages. An unreadable part is skipped, and the
+    /// receiver reports the error.
     pub fn stream(self) -> impl Stream<Item = PrepareUpgradeRequest> + Send + 'static {
         let pieces = |file: File| {
             stream::unfold(file, |mut file| async {

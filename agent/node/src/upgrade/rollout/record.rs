@@ -1,4 +1,5 @@
-//! A rollout's record: a ConfigMap, since every topology of etcd has an API server. It changes only from the revision that was read.
+//! Reads and writes the rollout record. It is stored in a ConfigMap, because every etcd topology
+//! has an API server. A write succeeds only if the record is still at the revision that was read.
 
 use std::collections::BTreeMap;
 
@@ -12,31 +13,32 @@ use crate::kube::{Error, KubeClient, Metadata, Patch};
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "machined-rollout";
 const KEY: &str = "rollout.json";
-/// Older agents ignore this key, and leave an outdated seal when they change the record.
+/// The ConfigMap key of the record's seal. Older agents ignore this key, and leave an outdated seal
+/// when they change the record.
 const SEAL: &str = "seal";
 
-/// Why it was not read or written.
+/// An error from reading or writing the rollout record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Somebody else was first.
-    #[error("the rollout has changed meanwhile")]
+    /// Another writer changed the record after it was read.
+    #[error("the rollout record was changed concurrently")]
     Changed,
-    /// It is left as it is.
+    /// The record cannot be parsed. It is left unchanged.
     #[error(
-        "cannot read the ConfigMap kube-system/{NAME}: {0}; without it there is no rollout: kubectl -n kube-system delete configmap {NAME}"
+        "cannot parse ConfigMap kube-system/{NAME}: {0}; to discard the rollout, run: kubectl -n kube-system delete configmap {NAME}"
     )]
     Unreadable(String),
-    /// No answer, or another one.
-    #[error("cannot ask the API server about the rollout: {0}")]
+    /// The API request failed or returned an unexpected response.
+    #[error("cannot access the rollout record through the API server: {0}")]
     Api(#[from] Error),
 }
 
-/// A record as it was read.
+/// A rollout record as read from its ConfigMap.
 #[derive(Debug, Clone)]
 pub struct Stored {
-    /// What it says.
+    /// The parsed rollout record.
     pub rollout: Rollout,
-    /// Its resourceVersion.
+    /// The ConfigMap's `resourceVersion`.
     pub revision: String,
     /// Whether the rollout is open and its record has a valid seal.
     pub sealed: bool,
@@ -49,7 +51,7 @@ struct ConfigMap {
     data: BTreeMap<String, String>,
 }
 
-/// The cluster's last rollout, if there was one.
+/// Reads the record of the cluster's most recent rollout. Returns `None` if there is no record.
 pub async fn read(client: &KubeClient) -> Result<Option<Stored>, RecordError> {
     let found = match client
         .get::<ConfigMap>(&format!("{CONFIG_MAPS}/{NAME}"))
@@ -71,7 +73,7 @@ pub async fn read(client: &KubeClient) -> Result<Option<Stored>, RecordError> {
     }))
 }
 
-/// Seals the record and stores it in place of that revision, or as a new record.
+/// Seals and stores the record. Replaces `revision` if given, and otherwise creates a new record.
 pub async fn write(
     client: &KubeClient,
     rollout: &Rollout,

@@ -1,4 +1,5 @@
-//! Other machines, asked and ordered as an administrator would: by calls that every release with upgrades serves.
+//! Queries and upgrades other machines through their machine API, with administrator rights. Uses
+//! only calls that every upgradable release supports.
 
 mod minors;
 
@@ -31,20 +32,22 @@ use crate::host::journal::clipped;
 use crate::ledger::Entry;
 use crate::pki::{certs, signer};
 
-/// For a question, with connecting.
+/// Timeout for a query, including the time to connect.
 const ASKED: Duration = Duration::from_secs(15);
 
-/// For an order: it has arrived or is given up before another leader could begin.
+/// Timeout for starting an operation. It is half the leader's lease, so the request has arrived or
+/// timed out before another leader can take over.
 const ORDERED: Duration = Duration::from_secs(LEASE.as_secs() / 2);
 
-/// Between two words of a machine that is being prepared, and until it is.
+/// The longest allowed gap between two progress messages from a machine that is staging a release.
 const PREPARING: Duration = Duration::from_secs(600);
+/// Timeout for preparing one machine, from start to finish.
 const PREPARED: Duration = Duration::from_secs(3600);
 
-/// Which machine, and where.
+/// The name, role and address of a machine to connect to.
 pub type At<'a> = (&'a str, Role, Option<IpAddr>);
 
-/// The cluster's machines, for a control plane.
+/// A client with which a control plane machine calls the machine API of the cluster's machines.
 #[derive(Clone)]
 pub struct Machines {
     entry: Arc<Entry>,
@@ -56,13 +59,14 @@ fn at(machine: &Machine) -> At<'_> {
 }
 
 impl Machines {
-    /// With a certificate that is made for it, and stays in memory. Audit logs have its name.
+    /// Creates a client with a new administrator certificate that stays in memory. Audit logs show
+    /// its common name, `rollout`.
     pub fn new(entry: &Arc<Entry>) -> Result<Self, String> {
         let secrets = entry
             .bundle
             .secrets
             .as_ref()
-            .ok_or("the document in force has no secrets")?;
+            .ok_or("the active config has no cluster secrets")?;
         let request = LeafRequest {
             common_name: "rollout".to_owned(),
             organizations: vec!["machined:admin".to_owned()],
@@ -84,15 +88,16 @@ impl Machines {
         })
     }
 
-    /// A node has to show its name, for it says itself where it is. Machines of role `etcd` are where the config says.
+    /// Connects to a machine. A node's certificate must match its name, because the node reports
+    /// its own address. Machines with role `etcd` are verified by their configured address.
     async fn connect(&self, (name, role, address): At<'_>) -> Result<Channel, String> {
-        let address = address.ok_or("its node has no InternalIP")?.to_string();
+        let address = address.ok_or("the machine's Node has no InternalIP address")?.to_string();
         let secrets = self
             .entry
             .bundle
             .secrets
             .as_ref()
-            .ok_or("the document in force has no secrets")?;
+            .ok_or("the active config has no cluster secrets")?;
         let name = if role.has_node() { name } else { &address };
         let link =
             signer::connect_to(name, &address, machined_proto::PORT, secrets, &self.own).await;
@@ -104,7 +109,8 @@ impl Machines {
             .max_decoding_message_size(machined_proto::MESSAGE_LIMIT))
     }
 
-    /// The config's machines of role `etcd`, by the names that are known, that they say, or else by their addresses.
+    /// Returns the name and address of each configured machine with role `etcd`. The name comes
+    /// from `known`, else from the machine itself, else it is the address.
     pub async fn of_etcd(&self, known: &[Machine]) -> Vec<(String, IpAddr)> {
         let named = async |address: IpAddr| {
             let known = known.iter().find(|one| {
@@ -136,7 +142,7 @@ impl Machines {
         futures_util::future::join_all(addresses.iter().copied().map(named)).await
     }
 
-    /// What it says of itself; with its minors where the rollout `raises` any.
+    /// Queries a machine's status. Includes its minor versions if `with_minors` is set.
     pub async fn report(&self, machine: &Machine, raises: bool) -> Result<Report, String> {
         within(ASKED, async {
             let mut client = self.client(at(machine)).await?;
@@ -152,7 +158,8 @@ impl Machines {
         .await
     }
 
-    /// The same, with what it has against a release and against later minors.
+    /// Queries a machine's status and runs its preflight checks for a release and for the goal's
+    /// minor version upgrades.
     pub async fn judge(
         &self,
         at: At<'_>,
@@ -190,7 +197,8 @@ impl Machines {
         .await
     }
 
-    /// Puts the release beside its system. A copy that proves to be damaged is forgotten, and fetched anew.
+    /// Stages the release in a machine's inactive slot. If the cached release turns out to be
+    /// damaged, it is removed so that it is fetched again.
     pub async fn prepare(
         &self,
         machine: &Machine,
@@ -214,7 +222,7 @@ impl Machines {
                     }
                     Ok(Some(answer)) if answer.percent >= 100 => Ok(Answer::Prepared(generation)),
                     Ok(Some(_)) => continue,
-                    Ok(None) => Err("it said no more".to_owned()),
+                    Ok(None) => Err("the response stream ended before staging finished".to_owned()),
                     Err(status) if status.code() == Code::FailedPrecondition => {
                         Ok(Answer::Refused(told(status)))
                     }
@@ -229,10 +237,10 @@ impl Machines {
         };
         within(PREPARED, prepared)
             .await
-            .unwrap_or_else(|why| Answer::NotNow(format!("it did not get the release: {why}")))
+            .unwrap_or_else(|why| Answer::NotNow(format!("cannot stage the release on the machine: {why}")))
     }
 
-    /// Orders it to restart with the rollout's version.
+    /// Requests that a machine drain and reboot into the rollout's version.
     pub async fn upgrade(&self, machine: &Machine, rollout: &Rollout) -> Answer {
         let request = v1::UpgradeRequest {
             version: rollout.version.to_string(),
@@ -252,11 +260,11 @@ impl Machines {
         };
         match within(ORDERED, ordered).await {
             Ok(_) => Answer::Accepted,
-            Err(why) => Answer::NotNow(format!("it does not take the order: {why}")),
+            Err(why) => Answer::NotNow(format!("the machine did not accept the upgrade request: {why}")),
         }
     }
 
-    /// Calls that order off, unless it is too late.
+    /// Cancels an operation on a machine. Fails if it is too late to cancel.
     pub async fn call_off(&self, machine: &Machine, order: String) -> Result<(), String> {
         let asked = async {
             self.client(at(machine))
@@ -268,7 +276,8 @@ impl Machines {
         within(ORDERED, asked).await.map(drop)
     }
 
-    /// Gets the release whose manifest has this digest from another control plane.
+    /// Downloads the release whose manifest has the digest `wanted` from another control plane
+    /// machine into the cache.
     pub async fn fetch(
         &self,
         from: &Machine,
@@ -292,7 +301,7 @@ impl Machines {
                 .and_then(|first| first.part)
             {
                 Some(Part::Wish(head)) if digest(&head.manifest) == wanted => Ok((head, parts)),
-                _ => Err("it has sent another release".to_owned()),
+                _ => Err("the control plane machine sent a different release than the one requested".to_owned()),
             }
         };
         let (head, parts) = within(ASKED, begun).await?;
@@ -307,7 +316,8 @@ impl Machines {
     }
 }
 
-/// Also one that `runs` it is asked: whose signature it has is judged first.
+/// Returns a machine's preflight failures for a release. A machine that already runs the release is
+/// checked too, because it verifies the signature first.
 async fn against(
     client: &mut MachineServiceClient<Channel>,
     head: &v1::UpgradeWish,
@@ -349,13 +359,13 @@ async fn within<T>(
     work: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
     let done = tokio::time::timeout(time, Box::pin(work)).await;
-    done.unwrap_or_else(|_| Err(format!("nothing came within {} s", time.as_secs())))
+    done.unwrap_or_else(|_| Err(format!("no response within {} s", time.as_secs())))
 }
 
 fn told(status: Status) -> String {
     match status.source() {
-        // No machine has said this.
-        Some(_) => "the connection broke".to_owned(),
+        // A status with a source is a local transport error, not a response from the machine.
+        Some(_) => "the connection to the machine was lost".to_owned(),
         None => status.message().to_owned(),
     }
 }
@@ -377,7 +387,7 @@ async fn ask(
         .into_inner();
     if status.hostname != name || status.role != role.as_str() {
         return Err(format!(
-            "who answers there is the {} {}",
+            "a different machine responded at that address: role {}, hostname {}",
             status.role, status.hostname
         ));
     }
@@ -387,11 +397,11 @@ async fn ask(
 fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
     let system = status
         .system
-        .ok_or("its system cannot be upgraded in place")?;
+        .ok_or("the machine's OS cannot be upgraded in place")?;
     let stage = |stage: Stage| status.stages.iter().find(|one| one.name == stage.word());
     let unsettled = |one: &&v1::Stage| one.verdict != StageVerdict::Settled;
     let mut lacks = NEEDED.into_iter().filter_map(stage).find(unsettled);
-    // What holds it says why.
+    // A held stage has no reason of its own, so report the stage that holds it.
     if lacks.is_some_and(|one| one.verdict == StageVerdict::Held) {
         lacks = status.stages.iter().find(unsettled);
     }
@@ -419,7 +429,7 @@ fn report(boot: &str, status: v1::StatusResponse) -> Result<Report, String> {
         lacks: if status.looked_at == status.generation {
             lacks.map(|stage| format!("{}: {}", stage.name, stage.message))
         } else {
-            Some("its agent has not looked at its config yet".to_owned())
+            Some("the machine's agent has not reconciled its config yet".to_owned())
         },
     })
 }

@@ -1,7 +1,7 @@
 //! Seals a rollout record with an HMAC.
 //!
-//! The key is random and kept in a Secret, so it survives the rotation of any CA. Whoever can read
-//! or write Secrets in `kube-system` controls the cluster anyway.
+//! The key is random and stored in a Secret, so it survives the rotation of any CA. Anyone who can
+//! read or write Secrets in `kube-system` already controls the cluster.
 
 use aws_lc_rs::hmac;
 use data_encoding::BASE64;
@@ -25,7 +25,7 @@ struct KeyData {
     key: Secret,
 }
 
-/// Returns the seal of a record's text. The first call in a cluster creates the key.
+/// Returns the base64 HMAC of a rollout record's text. The first call in a cluster creates the key.
 pub(super) async fn seal(client: &KubeClient, text: &str) -> Result<String, Error> {
     let key = match read_key(client).await {
         Err(Error::Refused { code: 404, .. }) => {
@@ -37,7 +37,7 @@ pub(super) async fn seal(client: &KubeClient, text: &str) -> Result<String, Erro
     Ok(BASE64.encode(hmac::sign(&key, text.as_bytes()).as_ref()))
 }
 
-/// Whether `seal` is the seal of this text.
+/// Whether `seal` is the valid HMAC of the rollout record `text`.
 pub(super) async fn verify(client: &KubeClient, text: &str, seal: &str) -> Result<bool, Error> {
     let Ok(tag) = BASE64.decode(seal.as_bytes()) else {
         return Ok(false);
@@ -64,7 +64,7 @@ async fn create_key(client: &KubeClient) -> Result<(), Error> {
         "data": { "key": BASE64.encode(&*key) },
     });
     match client.post(SECRETS, &secret).await {
-        // Another control plane has just created it.
+        // Another control plane machine has just created the key.
         Err(Error::Refused { code: 409, .. }) => Ok(()),
         created => created,
     }

@@ -21,7 +21,7 @@ use crate::{etcd, facts};
 
 pub(super) const AGENT: &str = "machined.service";
 
-/// The units that have to run if they ran before.
+/// The units that must be active after an upgrade if they were active before.
 const UNITS: [&str; 4] = [
     "containerd.service",
     "etcd.service",
@@ -130,7 +130,8 @@ async fn accepts_connections(address: impl ToSocketAddrs) -> bool {
     )
 }
 
-/// Whether the server reacts to a connection that ends at once. The kernel accepts connections even for a process that hangs.
+/// Whether the server process reacts to a connection that is closed immediately. Connecting is not
+/// enough, because the kernel accepts connections even for a hung process.
 async fn serves_connections(address: SocketAddr) -> bool {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;

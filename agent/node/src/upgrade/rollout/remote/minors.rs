@@ -1,4 +1,4 @@
-//! Their minors, and the steps that raise them.
+//! Queries and upgrades the Kubernetes and etcd minor versions of other machines.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use super::{Machines, ORDERED, PREPARED, at, told, within};
 
-/// Between two questions whether a copy of etcd's data is there.
+/// How often to check whether the pre-upgrade etcd backup has finished.
 const AGAIN: Duration = Duration::from_secs(5);
 
 fn request(raise: Raise, mode: v1::RaiseMode) -> v1::RaiseMinorRequest {
@@ -23,7 +23,7 @@ fn request(raise: Raise, mode: v1::RaiseMode) -> v1::RaiseMinorRequest {
     }
 }
 
-/// None of an agent that knows nothing of them.
+/// Queries a machine's minor versions. Returns `None` if its agent does not implement the call.
 pub(super) async fn ask(
     client: &mut MachineServiceClient<Channel>,
 ) -> Result<Option<Minors>, String> {
@@ -78,7 +78,8 @@ impl Machines {
         .await
     }
 
-    /// Asks what speaks against a step, and waits for the copy of etcd's data that comes before it.
+    /// Runs a machine's preflight checks for a minor version upgrade, and waits for the etcd backup
+    /// that precedes the upgrade.
     pub async fn prepare_raise(&self, machine: &Machine, raise: Raise, generation: u64) -> Answer {
         let prepared = async {
             loop {
@@ -97,10 +98,10 @@ impl Machines {
         };
         within(PREPARED, prepared)
             .await
-            .unwrap_or_else(|why| Answer::NotNow(format!("it is not prepared for {raise}: {why}")))
+            .unwrap_or_else(|why| Answer::NotNow(format!("cannot prepare the machine for {raise}: {why}")))
     }
 
-    /// Orders it to take a step.
+    /// Requests that a machine upgrade one component to the next minor version.
     pub async fn raise(&self, machine: &Machine, raise: Raise, options: &Options) -> Answer {
         let request = v1::RaiseMinorRequest {
             drain_seconds: options.drain_seconds,
@@ -111,7 +112,7 @@ impl Machines {
         match self.raise_minor(machine, request).await {
             Ok(said) if said.waits.is_empty() => refused(&said).unwrap_or(Answer::Accepted),
             Ok(said) => Answer::NotNow(said.waits),
-            Err(why) => Answer::NotNow(format!("it does not take the order: {why}")),
+            Err(why) => Answer::NotNow(format!("the machine did not accept the minor version upgrade request: {why}")),
         }
     }
 }
