@@ -162,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn a_member_that_nobody_reaches_is_not_there() {
         assert_eq!(listens(&[]).await, Probe::Absent);
-        // Nobody else listens for clients of etcd on this address of loopback.
+        // Nothing else listens on etcd's client port at this loopback address.
         let free = "127.99.98.97".parse().unwrap();
         assert_eq!(listens(&[free]).await, Probe::Absent);
         let at = (free, ETCD_CLIENT_PORT);

@@ -1,4 +1,5 @@
-//! The same on systemd itself, and what is asked of an API server. See `just adapters`.
+//! Crash matrix tests that need real programs: the unit actions on systemd, and the actions that
+//! send requests to an API server. Run them with `just adapters`.
 
 use machine_plan::action::Action;
 use machine_plan::desired::objects_digest;
@@ -54,7 +55,7 @@ fn planned(cluster: &ControlPlane, stage: Stage, observed: &Observed) -> Vec<Act
     }
 }
 
-/// Every object's version.
+/// Returns the kind, name and resource version of every desired object, one per line.
 fn versions(cluster: &ControlPlane) -> String {
     let list =
         json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects.wanted });
@@ -75,7 +76,7 @@ async fn objects() {
     let wanted = |note| planned(&cluster, Stage::Cluster, &seen(note));
     let all = wanted(None);
     assert!(matches!(&all[..], [Action::ApplyObjects { .. }]));
-    // Killed before, and between any two objects.
+    // The agent is killed before the first object, or between any two objects.
     for count in 0..objects.len() {
         let some = &objects[..count];
         cluster
@@ -102,8 +103,9 @@ async fn objects() {
         .unwrap();
     let done = versions(&cluster);
     assert_eq!(done.lines().count(), objects.len());
-    // Killed or cut off after the last, at any step of the note: it is there as a whole, or all is
-    // applied once more and changes nothing. With the power it goes.
+    // The agent is killed after the last object, at any step of writing the applied marker. Either
+    // the marker is complete, or all objects are applied again, which changes nothing. A power cut
+    // removes the marker.
     let scratch = Scratch::new();
     let path = scratch.path().join("machined/applied");
     files::set_note(&scratch.path().join("other"), "there").unwrap();
@@ -177,7 +179,8 @@ async fn this_machines_node() {
     ] {
         let find = |actions: Vec<Action>| actions.into_iter().find(|action| kind(action) == name);
         let action = find(look(stage).await).unwrap();
-        // Before: again the same. After: no more, and once more changes nothing.
+        // Before the action, the same action is planned again. After the action, it is no longer
+        // planned, and repeating it changes nothing.
         assert_eq!(find(look(stage).await), Some(action.clone()));
         let mut after = Vec::new();
         for _ in 0..2 {

@@ -1,5 +1,5 @@
-//! How a machine comes to each effect that is its own: by the real planner's word, from what is on its
-//! disk. What others would say is played.
+//! One scenario for each action that changes the local machine. The real planner derives the action
+//! from the disk contents; observations of other components are mocked.
 
 use std::path::Path;
 
@@ -12,27 +12,28 @@ use machine_plan::stages::Stage;
 use super::machine::{Agent, Played, document, with_virtual_ip};
 use crate::durable::{self, steps};
 
-/// One effect's way.
+/// The setup that makes the planner produce one action, and the properties of that action.
 pub(super) struct Scene {
-    /// Whose stage plans it.
+    /// The stage that plans the action.
     pub(super) stage: Stage,
     /// The action's kind.
     pub(super) kind: &'static str,
     pub(super) document: fn() -> String,
-    /// What is there before the first look.
+    /// Prepares the disk before the first reconcile pass.
     pub(super) prepare: fn(&Agent),
-    /// A unit that runs before the first look.
+    /// A unit that is started before the first reconcile pass.
     pub(super) runs: Option<&'static str>,
-    /// A unit that fails once all is settled.
+    /// A unit that fails after the stage has settled.
     pub(super) fails: Option<&'static str>,
-    /// What is there after all is settled, and before the looks that lead to the effect.
+    /// Changes the disk after the stage has settled, before the reconcile passes that lead to the
+    /// action.
     pub(super) changes: Option<fn()>,
     pub(super) played: Played,
-    /// Whether it has steps between which it can end.
+    /// Whether the action has several steps, so that a crash can interrupt it.
     pub(super) steps: bool,
-    /// Whether what was acknowledged is not done again after a power cut.
+    /// Whether a completed action survives a power cut, and so must not be planned again.
     pub(super) lasts: bool,
-    /// Whether what it makes is another each time.
+    /// Whether the action writes different bytes each time.
     pub(super) random: bool,
 }
 
@@ -54,13 +55,13 @@ const fn scene(kind: &'static str, stage: Stage) -> Scene {
 
 pub(super) const fn write_file() -> Scene {
     Scene {
-        // A control plane's kubelet has something to run.
+        // On a control plane, kubelet needs a static pod manifest to run.
         played: |desired, observed| {
             let manifest = desired.etcd.start.as_ref().unwrap().path.clone();
-            let there = Probe::Unreadable("played".to_owned());
+            let there = Probe::Unreadable("mocked".to_owned());
             observed.host.files.insert(manifest, there);
         },
-        // kubelet's, which are on the disk.
+        // kubelet's files are on persistent storage.
         lasts: true,
         ..scene("WriteFile", Stage::Kubelet)
     }
@@ -217,7 +218,7 @@ pub(super) const fn finish_bootstrap() -> Scene {
     }
 }
 
-/// What the unit does that the agent starts to restore: it syncs nothing.
+/// Mocks the etcd restore unit that the agent starts. Like the real unit, it syncs nothing.
 pub(super) fn restores(unit: &str) {
     let told = std::fs::read_to_string("/run/machined/etcd-restore");
     let target = told.iter().flat_map(|told| told.lines());
@@ -226,7 +227,7 @@ pub(super) fn restores(unit: &str) {
         .next()
         && unit == "machined-etcd-restore.service"
     {
-        // It may end with who asked for it.
+        // The write fails if the simulated crash has already happened.
         let _ = steps::carelessly(&Path::new(target).join("member/wal/0.wal"), b"new");
     }
 }

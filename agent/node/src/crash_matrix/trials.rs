@@ -1,5 +1,5 @@
-//! One effect, ended and cut off at every step: what the next run of the agent makes of it must be
-//! what it would have been.
+//! Interrupts one action at every step, by a kill and by a power cut. The next agent run must reach
+//! the same end state as an uninterrupted run.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::durable::steps;
 use crate::host::systemd::tests::bench::Bench;
 use crate::testing::cluster;
 
-/// How a trial ended.
+/// The state after the stage has settled.
 #[derive(Debug, PartialEq)]
 struct End {
     disk: Tree,
@@ -23,10 +23,10 @@ struct End {
     verdict: Verdict,
 }
 
-/// Runs all of a scene's trials and tells which there were.
+/// Runs all crash cases of a scenario and returns the matrix cells that they cover.
 pub(super) async fn run(scene: &Scene, bench: &Bench) -> Proven {
     let (start, action) = come_to(scene, bench).await;
-    // Nothing happens: what it is to be like in the end, and every step on the way.
+    // An uninterrupted run records every step and the expected end state.
     let agent = Agent::start(bench);
     steps::record(usize::MAX);
     agent.execute(&action).await;
@@ -42,14 +42,14 @@ pub(super) async fn run(scene: &Scene, bench: &Bench) -> Proven {
     let right = end(scene, bench, &agent).await;
     drop(agent);
 
-    // Before.
+    // Killed before the action.
     start.put(bench, units(scene.stage)).await;
     assert_eq!(
         next(scene, &Agent::start(bench)).await,
         Some(action.clone())
     );
-    alike(&after(scene, bench).await, &right, "ended before it");
-    // During, and after.
+    alike(&after(scene, bench).await, &right, "killed before the action");
+    // Killed during and after the action.
     for count in 0..=taken.len() {
         start.put(bench, units(scene.stage)).await;
         let agent = Agent::start(bench);
@@ -75,10 +75,10 @@ pub(super) async fn run(scene: &Scene, bench: &Bench) -> Proven {
         );
     }
 
-    // The power goes: what is in /run is gone, and what is in /etc on a machine of ours.
+    // A power cut clears `/run`. On a machined image it also clears `/etc`.
     let last = disk::cut(&start.disk, &taken);
     if matches!(scene.kind, "WriteFile" | "IssueLeaf") {
-        assert_eq!(last.len(), 1, "a file that was written lasts");
+        assert_eq!(last.len(), 1, "a written file must survive a power cut");
     }
     let mut ways: BTreeSet<Tree> = last.clone();
     for count in 0..taken.len() {
@@ -101,17 +101,17 @@ pub(super) async fn run(scene: &Scene, bench: &Bench) -> Proven {
             alike(
                 &end,
                 &right,
-                &format!("the power went at {:#?}", names(&tree)),
+                &format!("power cut with this disk state: {:#?}", names(&tree)),
             );
             if lasts && gone.len() == 1 {
-                assert!(!again, "{} was lost: {:?}", scene.kind, names(&tree));
+                assert!(!again, "{} did not survive the power cut: {:?}", scene.kind, names(&tree));
             }
         }
     }
     [true, scene.steps, true, true, scene.steps, true]
 }
 
-/// To where the effect is the next to be done.
+/// Runs the agent until the scenario's action is the next one planned.
 async fn come_to(scene: &Scene, bench: &Bench) -> (Moment, Action) {
     let empty = Moment {
         disk: Tree::new(),
@@ -161,12 +161,12 @@ async fn end(scene: &Scene, bench: &Bench, agent: &Agent) -> End {
     }
 }
 
-/// A new run of the agent finds what is there.
+/// Starts a new agent on the current state and lets it settle.
 async fn after(scene: &Scene, bench: &Bench) -> End {
     end(scene, bench, &Agent::start(bench)).await
 }
 
-/// The same in a new boot, and whether the effect was planned once more.
+/// Boots from `disk` and lets the agent settle. Also returns whether the action was planned again.
 async fn after_boot(scene: &Scene, bench: &Bench, disk: Tree) -> (End, bool) {
     let outside = Outside::fresh();
     Moment { disk, outside }
@@ -175,14 +175,14 @@ async fn after_boot(scene: &Scene, bench: &Bench, disk: Tree) -> (End, bool) {
     let agent = Agent::start(bench);
     let planned = agent.plan(scene.stage, scene.played).await;
     let again = match scene.kind {
-        // Others of its kind may be left to do.
+        // Other actions of the same kind may still be pending.
         "WriteFile" | "IssueLeaf" => false,
         kind_of => planned.iter().any(|action| kind(action) == kind_of),
     };
     (end(scene, bench, &agent).await, again)
 }
 
-/// What an effect without steps on the disk is done in.
+/// Returns the partial forms of an action that has several steps but does not write to the disk.
 fn parts(action: &Action) -> Vec<Action> {
     let Action::SetRoutes { add, remove } = action else {
         return Vec::new();
@@ -194,7 +194,7 @@ fn parts(action: &Action) -> Vec<Action> {
     (1..=add.len()).map(upto).collect()
 }
 
-// Folders are large: what differs is shown.
+// Trees are large, so only the differences are printed.
 fn alike(is: &End, right: &End, when: &str) {
     assert_eq!(names(&is.disk), names(&right.disk), "{when}");
     assert_eq!(is.outside, right.outside, "{when}");
@@ -210,11 +210,12 @@ fn alike(is: &End, right: &End, when: &str) {
 fn same(scene: &Scene, is: &Tree, expected: &Tree) {
     let (is, expected) = (shown(scene, is.clone()), shown(scene, expected.clone()));
     assert_eq!(names(&is), names(&expected));
-    assert!(is == expected, "other bytes");
+    assert!(is == expected, "file contents differ");
 }
 
-/// Without what is another each time, without what is only read together with a job, and without a note
-/// that was being written: it has a name of its own, is read by nobody, and goes with the boot.
+/// Removes what cannot be compared: random file contents, the restore job's input (read only
+/// together with a job), and partly written marker files. Those have a temporary name, are never
+/// read, and disappear at reboot.
 fn shown(scene: &Scene, mut tree: Tree) -> Tree {
     tree.retain(|path, _| !(path.starts_with("/run/machined") && is_being_written(path)));
     for path in ["/run/machined/etcd-restore", "/run/machined"] {

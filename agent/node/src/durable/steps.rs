@@ -1,11 +1,11 @@
-//! What durable's functions do to the disk, one by one, while a test records it. It may end them after
-//! so many steps: then nothing reaches the disk any more, as after the end of the process.
+//! Records each disk operation of the `durable` functions for a test. The test can allow only a
+//! number of steps; later steps never reach the disk, as if the process had been killed.
 
 use std::cell::RefCell;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// One step. Modes go along with what is made.
+/// One disk operation. Operations that create a file or directory carry its mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     Make(PathBuf, u32),
@@ -14,14 +14,14 @@ pub(crate) enum Step {
     Link(PathBuf, PathBuf),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
-    /// Of a file or a folder.
+    /// Syncs a file or a directory.
     Sync(PathBuf),
 }
 
 struct Recorder {
     taken: Vec<Step>,
     allowed: usize,
-    /// Whether the step after those is refused alone, as by a bad disk.
+    /// If set, only the first step past the limit fails, as on a faulty disk.
     once: bool,
 }
 
@@ -29,12 +29,12 @@ thread_local! {
     static RECORDER: RefCell<Option<Recorder>> = const { RefCell::new(None) };
 }
 
-/// Records this thread's steps, and ends them after so many.
+/// Records this thread's steps, and fails all steps after the first `allowed`.
 pub(crate) fn record(allowed: usize) {
     set(allowed, false);
 }
 
-/// Records this thread's steps, and refuses one of them.
+/// Records this thread's steps, and fails only the step with this index.
 pub(crate) fn fail(step: usize) {
     set(step, true);
 }
@@ -48,12 +48,12 @@ fn set(allowed: usize, once: bool) {
     }));
 }
 
-/// What was recorded.
+/// Stops recording and returns the recorded steps.
 pub(crate) fn recorded() -> Vec<Step> {
     RECORDER.take().unwrap().taken
 }
 
-/// Asked before a step.
+/// Must be called before each step. Returns an error if the step must not be performed.
 pub(super) fn take(step: Step) -> io::Result<()> {
     RECORDER.with_borrow_mut(|recorder| match recorder {
         None => Ok(()),
@@ -64,13 +64,13 @@ pub(super) fn take(step: Step) -> io::Result<()> {
         Some(recorder) if recorder.once => {
             recorder.allowed = usize::MAX;
             recorder.taken.push(step);
-            Err(io::Error::other("the disk refuses it"))
+            Err(io::Error::other("simulated disk error"))
         }
-        Some(_) => Err(io::Error::other("the process has ended")),
+        Some(_) => Err(io::Error::other("simulated process kill")),
     })
 }
 
-/// What somebody else does who syncs nothing: a file, in a folder of its own.
+/// Writes a file and creates its parent directories without syncing, as another program might.
 pub(crate) fn carelessly(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().unwrap();
     if !folder.exists() {

@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(data.runs(), Probe::Seen(()));
         drop(held);
 
-        // A try that was cut short is begun again.
+        // An interrupted restore starts over.
         put(&data.part(order).join("member/snap/db"), "half");
         assert_eq!(data.restored(order), Restored::Nothing);
         let told = data.prepare(
@@ -273,7 +273,7 @@ mod tests {
         );
         put(&data.part(order).join("member/snap/db"), "new");
         data.settle(order).unwrap();
-        // Cut short between the two renames.
+        // Simulates a crash between the two renames.
         data.set_aside(order, &ledger).unwrap();
         for expected in [Restored::Whole, Restored::InPlace, Restored::InPlace] {
             assert_eq!(data.restored(order), expected);

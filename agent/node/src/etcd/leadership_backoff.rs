@@ -63,7 +63,7 @@ mod tests {
         advance(ADDRESS_STABLE_FOR / 2).await;
         assert!(leadership_backoff.active(false) && leadership_backoff.active(true));
         advance(ADDRESS_STABLE_FOR / 2).await;
-        assert!(leadership_backoff.active(true), "not without a break");
+        assert!(leadership_backoff.active(true), "the virtual IP was not held continuously");
         advance(ADDRESS_STABLE_FOR / 2).await;
         assert!(!leadership_backoff.active(true));
     }
@@ -85,7 +85,8 @@ mod tests {
         }
         let minutes: Vec<_> = pauses.iter().map(|pause| pause.as_secs() / 60).collect();
         assert_eq!(minutes, [1, 2, 4, 8, 16, 32, 60, 60]);
-        // One that stayed away for long is as at first. The address makes nothing forgotten.
+        // The backoff resets after a long time without a transfer. Losing the virtual IP does not
+        // reset it.
         advance(2 * LONGEST).await;
         leadership_backoff.note();
         assert!(leadership_backoff.active(false));

@@ -56,10 +56,10 @@ mod tests {
         );
         assert!(
             !quorum_history.recently_lost(&silent),
-            "nobody was heard in this run"
+            "etcd has not responded since the agent started"
         );
         assert!(!quorum_history.recently_lost(&Probe::Seen(Vec::new())));
-        // As long as a settled machine rests.
+        // A settled machine waits this long between reconcile passes.
         tokio::time::advance(5 * LASTS).await;
         assert!(quorum_history.recently_lost(&silent));
         tokio::time::advance(LASTS / 2).await;

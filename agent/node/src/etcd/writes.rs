@@ -127,7 +127,7 @@ mod tests {
             (40, 700),
             (41, 1000),
             (60, 1300),
-            // It has started again.
+            // etcd has restarted, which resets its counters.
             (15, 300),
             (30, 600),
             (45, 900),

@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(error.unwrap_err().to_string(), "sh: last");
         let limit = Duration::from_millis(10);
         let late = run("sleep", &["60"], "", limit).await.unwrap_err();
-        assert!(late.to_string().contains("has not ended"), "{late}");
+        assert!(late.to_string().contains("did not finish within"), "{late}");
         assert!(run("/no/such/program", &[], "", limit).await.is_err());
     }
 }

@@ -253,7 +253,7 @@ mod tests {
         const EDITED: (&str, &str, &str) = ("kubectl-edit", "Update", "");
         let none = || json!({});
         assert!(is_ours(none(), &[OURS, STATUS]));
-        assert!(is_ours(none(), &[OURS, EDITED]), "edited is not taken over");
+        assert!(is_ours(none(), &[OURS, EDITED]), "an edit does not transfer ownership");
         assert!(!is_ours(none(), &[]));
         assert!(!is_ours(
             none(),

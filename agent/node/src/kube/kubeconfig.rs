@@ -78,7 +78,7 @@ mod tests {
 
     fn refused(path: &str, text: &str) -> String {
         match read(path, &Secret::new(text.to_owned())) {
-            Ok(_) => panic!("taken: {text}"),
+            Ok(_) => panic!("the kubeconfig was accepted: {text}"),
             Err(why) => why,
         }
     }
@@ -111,18 +111,18 @@ mod tests {
     fn what_is_missing_is_said_and_no_secret() {
         let gone = refused("/etc/kubernetes/kubelet.conf", TEXT);
         assert!(
-            gone.starts_with("/etc/kubernetes/kubelet.conf: /etc/kubernetes/pki/own.pem: "),
+            gone.starts_with("/etc/kubernetes/kubelet.conf: cannot read /etc/kubernetes/pki/own.pem: "),
             "{gone}"
         );
-        assert_eq!(refused("a", "{"), "a: not a kubeconfig");
+        assert_eq!(refused("a", "{"), "a: the file is not a valid kubeconfig");
         let other = TEXT.replace("current-context: own", "current-context: none");
-        assert_eq!(refused("a", &other), "a: no current context");
+        assert_eq!(refused("a", &other), "a: the kubeconfig has no current context");
         let other = TEXT.replace("user: kubelet", "user: other");
-        assert_eq!(refused("a", &other), "a: no user of its current context");
+        assert_eq!(refused("a", &other), "a: the kubeconfig has no user for its current context");
         let other = TEXT.replace("Y2E=", "secret!");
         assert_eq!(
             refused("a", &other),
-            "a: certificate-authority-data is not base64 of text"
+            "a: certificate-authority-data is not base64-encoded text"
         );
     }
 }

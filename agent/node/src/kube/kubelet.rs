@@ -155,7 +155,7 @@ mod tests {
         let folder = Path::new("/nonexistent");
         let (asked, now) = (CertificateRequests::default(), SystemTime::now());
         let before = Instant::now();
-        asked.refused(before, "nobody listens".to_owned());
+        asked.refused(before, "connection refused".to_owned());
         assert_eq!(asked.look(folder, "w1", now), Probe::Absent);
         asked.endpoint_answers();
         assert_eq!(asked.look(folder, "w1", now), Probe::Absent);
@@ -201,7 +201,7 @@ mod tests {
         keep(folder, "w1", &first, now + Duration::from_secs(7)).unwrap();
         assert!(read().starts_with(&first.certificate));
 
-        // Renamed, or made while the clock was ahead.
+        // The node was renamed, or the certificate was issued while the clock was ahead.
         let earlier = now - Duration::from_secs(3600);
         for (node, now) in [("w2", now), ("w1", earlier)] {
             assert!(is_misled(folder, node, now) && !has_certificate(folder, node, now));
@@ -214,7 +214,8 @@ mod tests {
         assert!(!has_certificate(folder, "w1", later));
         keep(folder, "w1", &second, later).unwrap();
         assert!(read().starts_with(&second.certificate));
-        // kubelet refuses to renew where it finds a file in the link's place.
+        // kubelet refuses to renew its certificate if this path is a regular file instead of a
+        // symlink.
         assert!(
             std::fs::symlink_metadata(folder.join(CURRENT))
                 .unwrap()

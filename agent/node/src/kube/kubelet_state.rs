@@ -123,31 +123,31 @@ mod tests {
         assert!(!forget(folder.path(), &machine).unwrap(), "no kubelet yet");
 
         put("config.yaml", "kind: KubeletConfiguration\nmaxPods: 110\n").unwrap();
-        // Of a release that wrote down nothing.
+        // State left by an earlier release, which did not record its settings.
         put("cpu_manager_state", "{\"policyName\":\"none\"}").unwrap();
         assert!(forget(folder.path(), &machine).unwrap());
         assert!(!at("cpu_manager_state").exists());
 
         put("cpu_manager_state", "{\"policyName\":\"none\"}").unwrap();
         put("config.yaml", "kind: KubeletConfiguration\nmaxPods: 50\n").unwrap();
-        assert!(!forget(folder.path(), &machine).unwrap(), "not concerned");
+        assert!(!forget(folder.path(), &machine).unwrap(), "maxPods does not affect the state");
         assert!(at("cpu_manager_state").exists());
 
         let changes = |config: &str| changes(folder.path(), config, &machine);
         let exclusive = "cpuManagerPolicy: static\n";
         assert!(
             !changes("cpuManagerPolicy: none\n"),
-            "pods have none for themselves"
+            "no pod has exclusive CPUs"
         );
         assert!(changes(exclusive));
         put("config.yaml", exclusive).unwrap();
         assert!(forget(folder.path(), &machine).unwrap());
         assert!(!changes(exclusive));
-        assert!(changes("maxPods: 5\n"), "those that have some lose them");
+        assert!(changes("maxPods: 5\n"), "pods with exclusive CPUs lose them");
         let smaller = ["0-1", "MemTotal: 4 kB"].map(str::to_owned);
         put("memory_manager_state", "{}").unwrap();
         assert!(!forget(folder.path(), &machine).unwrap());
         assert!(forget(folder.path(), &smaller).unwrap());
-        assert!(!at("memory_manager_state").exists(), "a smaller machine");
+        assert!(!at("memory_manager_state").exists(), "the machine has fewer CPUs than before");
     }
 }

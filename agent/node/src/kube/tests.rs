@@ -1,5 +1,5 @@
-//! The adapter against a real API server on a real etcd, and what stock kubectl
-//! finds there. Each test starts its own.
+//! Tests the Kubernetes adapter against a real API server and etcd, and checks the results with
+//! upstream kubectl. Each test starts its own control plane.
 
 mod real;
 
@@ -11,7 +11,7 @@ fn only_hooks_that_fail_are_named() {
         [-]poststarthook/rbac/bootstrap-roles failed: reason withheld\nreadyz check failed";
     assert_eq!(
         failing(answer),
-        "it waits for etcd, poststarthook/rbac/bootstrap-roles"
+        "failing readiness checks: etcd, poststarthook/rbac/bootstrap-roles"
     );
     assert_eq!(failing("Unauthorized"), "Unauthorized");
     assert!(failing(&"x".repeat(9000)).len() < 400);

@@ -144,7 +144,7 @@ mod tests {
         assert!(!going.seen(node("b", false)));
         assert!(
             Arc::ptr_eq(&others(), &others()),
-            "no look copies what is as it was"
+            "an unchanged list must be shared, not copied"
         );
         assert!(going.seen(node("b", true)));
         assert!(going.seen(node("c", false)));

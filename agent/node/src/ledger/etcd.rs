@@ -149,14 +149,14 @@ mod tests {
         assert_eq!(
             order(at, recover("bb"), false, "bob", &now(9)).unwrap(),
             id,
-            "the same again"
+            "repeating the request must return the same ID"
         );
         assert!(!snapshot(at, "aa").exists() && snapshot(at, "bb").exists());
         finish(at, "recover-6").unwrap();
-        assert!(!read(at).unwrap().unwrap().done, "another order's end");
+        assert!(!read(at).unwrap().unwrap().done, "finishing another operation must have no effect");
         finish(at, &id).unwrap();
         assert!(read(at).unwrap().unwrap().done && !snapshot(at, "bb").exists());
-        // The clock went back.
+        // The next operation gets a higher ID even though the clock went backwards.
         durable::replace(&snapshot(at, "cc"), b"of no order", 0o600).unwrap();
         tidy_up(at);
         assert!(!snapshot(at, "cc").exists());

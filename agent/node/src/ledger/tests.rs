@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::*;
 use crate::durable;
 
-/// A boot that can be ended and a clock that can be moved.
+/// A fake clock that can be advanced and rebooted.
 #[derive(Clone, Default)]
 struct World(Arc<(AtomicU64, AtomicU64)>);
 
@@ -31,7 +31,7 @@ impl World {
 const DOCUMENT: &str =
     include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 
-/// The same document, told apart by a comment.
+/// Returns a request to accept the test config. The comment makes each config distinct.
 fn acceptance(comment: &str, mode: Mode) -> Acceptance {
     let text = format!("{DOCUMENT}# {comment}\n");
     let bundle = machine_config::read(text.as_bytes()).unwrap();
@@ -95,7 +95,7 @@ fn a_try_ends_by_time_by_reboot_or_by_confirmation() {
         ledger.accept(acceptance("one", Mode::Auto)).unwrap();
         ledger.accept(acceptance("two", TRY)).unwrap();
         world.pass(59_999);
-        // A killed agent starts again in the same boot and keeps the deadline.
+        // A killed agent restarts in the same boot and keeps the deadline.
         let ledger = open(&world, directory.path());
         assert_eq!(in_force(&ledger), Some(2));
         assert_eq!(ledger.pending_try(), Some((2, 1)));
@@ -109,7 +109,7 @@ fn a_try_ends_by_time_by_reboot_or_by_confirmation() {
         assert_eq!(
             in_force(&open(&world, directory.path())),
             Some(after),
-            "{end}, later"
+            "{end}, after a reboot"
         );
         if after == 1 {
             assert_eq!(ledger.sweep().unwrap(), [2]);
@@ -135,7 +135,7 @@ fn staged_generations_do_not_pile_up() {
     let (world, directory) = (World::default(), tempfile::tempdir().unwrap());
     let ledger = open(&world, directory.path());
     for number in 1..=100 {
-        // A machine's first config is in force at once.
+        // A machine's first config is active immediately.
         let mode = if number == 1 {
             Mode::Auto
         } else {
@@ -165,10 +165,10 @@ fn who_hears_an_error_does_not_find_the_config_in_force_later() {
         assert_eq!(
             in_force(&later),
             Some(expected),
-            "step {failing} failed, later"
+            "step {failing} failed, after reopening the ledger"
         );
         if taken <= failing {
-            assert!(accepted && failing > 3, "it takes some steps");
+            assert!(accepted && failing > 3, "accepting a config must take more than three steps");
             break;
         }
     }
@@ -192,7 +192,8 @@ fn a_damaged_newest_generation_falls_back_and_is_named() {
         let ledger = open(&world, directory.path());
         assert_eq!(in_force(&ledger), Some(1), "{damage}");
         assert_eq!(ledger.unreadable().len(), 1, "{damage}");
-        // Its number is never given again, and what replaces it ends the complaint.
+        // The damaged generation's number is never reused, and a newer generation clears the
+        // report.
         assert_eq!(ledger.accept(acceptance("three", Mode::Auto)).unwrap(), 3);
         assert_eq!(ledger.unreadable().len(), 0, "{damage}");
     }
@@ -216,7 +217,7 @@ fn leftovers_of_a_power_cut_are_ignored() {
 fn an_order_to_bootstrap_can_be_called_off_until_it_is_done() {
     let scratch = crate::testing::Scratch::new();
     let ledger = crate::testing::cluster::ledger(scratch.path());
-    // Twice, as one whose answer was lost is asked again.
+    // Runs twice, because a request whose response was lost is retried.
     for _ in 0..2 {
         ledger.forget_bootstrap().unwrap();
         assert_eq!(ledger.bootstrap_order().unwrap(), None);
@@ -232,7 +233,7 @@ fn an_order_to_bootstrap_can_be_called_off_until_it_is_done() {
     ledger.forget_bootstrap().unwrap();
     assert!(
         ledger.bootstrap_order().unwrap().is_some(),
-        "it never begins another"
+        "a finished bootstrap must stay recorded, to prevent a second cluster"
     );
 }
 
@@ -258,7 +259,7 @@ fn a_bootstrap_order_is_one_shot() {
     );
 }
 
-/// A generation's file, as every release has written it.
+/// Writes a generation file in the format that every release has used.
 fn store(path: &Path, body: &str) {
     use sha2::{Digest, Sha256};
     let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(body.as_bytes()));
@@ -303,9 +304,8 @@ fn a_membership_is_kept_and_read_for_ever() {
 
 const ON_TMPFS: &str = "MACHINED_TEST_TMPFS";
 
-/// Needs a file system that can be full: the test runs itself again in a mount
-/// namespace of its own with one of a few pages. Where that is not permitted
-/// there is nothing to try.
+/// Needs a file system that can fill up, so the test reruns itself in a mount namespace with a
+/// small tmpfs. If that is not permitted, the test passes without checking anything.
 #[test]
 fn a_full_disk_refuses_what_is_new_and_loses_nothing() {
     if let Some(directory) = std::env::var_os(ON_TMPFS) {
@@ -328,7 +328,7 @@ fn a_full_disk_refuses_what_is_new_and_loses_nothing() {
         Ok(ran) if String::from_utf8_lossy(&ran.stdout).contains("running 1 test") => {
             panic!("{}", String::from_utf8_lossy(&ran.stdout));
         }
-        not_permitted => eprintln!("no mount namespace here: {not_permitted:?}"),
+        not_permitted => eprintln!("skipped: cannot create a mount namespace: {not_permitted:?}"),
     }
 }
 
@@ -357,7 +357,7 @@ fn full_disk(directory: &Path) {
     assert_eq!((in_force(&again), again.unreadable().len()), (Some(1), 0));
 
     std::fs::remove_file(&filler).unwrap();
-    assert_eq!(ledger.unwritable(), None, "room again is noticed");
+    assert_eq!(ledger.unwritable(), None, "the ledger must notice the freed space");
     assert_eq!(ledger.accept(acceptance("two", Mode::Auto)).unwrap(), 2);
     assert_eq!(in_force(&open(&world, directory)), Some(2));
 }
@@ -375,7 +375,8 @@ fn with_every_generation_damaged_nothing_is_in_force_and_nothing_is_overwritten(
     }
     let ledger = open(&world, directory.path());
     assert_eq!((in_force(&ledger), ledger.unreadable().len()), (None, 2));
-    // Enrolled again: a number of its own, and the ruins stay for whoever can read them.
+    // After enrolling again, the config gets a new number, and the damaged files are kept for
+    // inspection.
     assert_eq!(ledger.accept(acceptance("again", Mode::Auto)).unwrap(), 3);
     assert_eq!(in_force(&ledger), Some(3));
     let ruin = std::fs::read(directory.path().join("0000000002.generation")).unwrap();
@@ -410,14 +411,15 @@ fn what_was_in_force_before_is_known_with_its_end() {
     let tried = [(1, 0, false), (2, 0, true), (3, 60_000, true)];
     assert_eq!(earlier(&ledger), tried);
     ledger.accept(acceptance("staged", Mode::Staged)).unwrap();
-    assert_eq!(earlier(&ledger), tried, "not in force yet");
+    assert_eq!(earlier(&ledger), tried, "a staged config is not active yet");
     world.reboot();
     assert_eq!(in_force(&ledger), Some(4));
     assert_eq!(earlier(&ledger).last(), Some(&(2, 0, false)));
     assert!(ledger.earlier().iter().all(|one| one.takes_objects_back));
 }
 
-/// People may count on what a release before took for theirs: it stays, until a config that was accepted here leaves it out.
+/// Users may depend on objects that an earlier release left in the cluster. Objects are deleted
+/// only if a config accepted by this release drops them.
 #[test]
 fn objects_that_went_out_of_a_config_with_an_earlier_release_stay() {
     let (world, directory) = (World::default(), tempfile::tempdir().unwrap());

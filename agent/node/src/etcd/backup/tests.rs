@@ -25,13 +25,14 @@ fn what_was_cut_short_is_no_copy() {
     let (old, new) = (kept(NOON), kept(NOON + 60));
     put(&folder, &old);
     put(&folder, &new);
-    // Received in part; restored in part; whole without its facts; facts without data.
+    // Four incomplete backups: partly received, partly test-restored, data without metadata, and
+    // metadata without data.
     let cut = |seconds: i64| name(NOON + seconds, "cp1");
     durable::replace(&folder.part(&cut(120)), b"da", 0o600).unwrap();
     std::fs::create_dir_all(folder.scratch().join("data/member")).unwrap();
     durable::replace(&folder.data(&cut(180)), b"data", 0o600).unwrap();
     folder.note(&kept(NOON + 240)).unwrap();
-    // Not ours, whoever has put it there.
+    // An unrelated file, which must be left alone.
     durable::replace(&place.join("notes.db"), b"mine", 0o600).unwrap();
     assert_eq!(folder.list().unwrap(), [new.clone(), old.clone()]);
     folder.tidy().unwrap();
@@ -89,9 +90,9 @@ fn what_fails_is_said_until_it_is_over() {
     assert_eq!(said(""), both);
     let of = |taken: i64| format!(r#"{{"version":1,"last":{{"name":"x","taken":{taken}}}}}"#);
     assert_eq!(said(&of(NOON - 9)), both);
-    assert_eq!(said(&of(NOON + 9)), both[1..], "another machine has one");
+    assert_eq!(said(&of(NOON + 9)), both[1..], "another machine has taken a newer backup");
     assert!(conditions(&BackupsSeen::default()).is_empty());
-    // What was sent is sent, and what should be gone and is not is said all the same.
+    // A failure to prune old uploads is reported even though the upload succeeded.
     let left = BackupsSeen {
         sending: ended(RunEnd {
             unpruned: Some(failure("AccessDenied")),
@@ -131,5 +132,5 @@ fn a_run_has_ended_when_its_own_end_is_written_down() {
     );
     write(TAKES.job, r#"{"began":9}"#.to_owned());
     let last = runs(9);
-    assert_eq!(seen(), Runs { last, end }, "of the one before");
+    assert_eq!(seen(), Runs { last, end }, "the stored result belongs to the previous run");
 }

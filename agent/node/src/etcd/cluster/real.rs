@@ -1,5 +1,5 @@
-//! Three machines become members of one etcd while their agents and members are killed; then one
-//! loses its disk.
+//! Tests with real etcd processes: three machines form a cluster while their agents and members are
+//! killed, and then one machine loses its disk.
 
 mod alarms;
 mod machine;
@@ -28,7 +28,7 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
     let mut random = rand::rng();
     let mut left = 40;
     let together = async |this: &mut Machines| {
-        // Anybody's agent, or any member but the only voter's: what is lost is asked for again.
+        // Kills a random agent or etcd member. Requests that are lost must be retried.
         if left > 0 && random.random_bool(0.2) {
             left -= 1;
             let index = random.random_range(0..3);
@@ -46,12 +46,12 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
                 .count()
                 == 3
     };
-    machines.until("three voters, under kills", together).await;
+    machines.until("three voters despite the kills", together).await;
     machines.until_three_voters().await;
     let before = machines.listed(0);
 
-    // The founder's disk: the one that could be tempted to found again.
-    // A disk is replaced with the machine off.
+    // Wipes the bootstrap machine, which must rejoin and not bootstrap a second cluster. The
+    // machine is off while its disk is replaced.
     machines.agents[0].abort();
     let _ = (&mut machines.agents[0]).await;
     drop(machines.etcds[0].take());
@@ -69,13 +69,13 @@ async fn three_members_come_together_under_kills_and_a_wiped_one_comes_back() {
         let new = id(&listed, "cp1");
         new.is_some() && new != old && listed.iter().filter(|(_, _, learner)| !learner).count() == 3
     };
-    machines.until("the wiped one is a voter again", back).await;
+    machines.until("the wiped machine is a voter again", back).await;
     let now = machines.listed(1);
     for name in ["cp2", "cp3"] {
         assert_eq!(
             id(&before, name),
             id(&now, name),
-            "{name} stayed who it was"
+            "{name} must keep its member ID"
         );
     }
     what_is_copied_is_whole(&machines).await;
@@ -101,7 +101,7 @@ async fn of_two_that_are_added_in_the_same_moment_none_waits_in_vain() {
             .join(&at, machine.name.as_str(), url.as_str(), &machine.ledger)
             .await
     };
-    // etcd drops one of two such changes, and says nothing to who asked for it.
+    // etcd drops one of two concurrent membership changes and never answers that request.
     let (second, third) = futures_util::join!(join(1), join(2));
     second.unwrap();
     third.unwrap();
@@ -118,7 +118,8 @@ async fn of_two_that_are_added_in_the_same_moment_none_waits_in_vain() {
     assert_eq!((1..3).filter(joined).count(), 1);
 }
 
-/// Where the virtual IP is, nobody leads: cut off before and after it is handed over.
+/// Checks that the machine with the virtual IP gives up etcd leadership, even if it is interrupted
+/// before or after the transfer.
 async fn who_leads_hands_over(machines: &Machines) {
     let leader = async || {
         let at = [machines.machines[0].address()].into();
@@ -132,16 +133,16 @@ async fn who_leads_hands_over(machines: &Machines) {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        within(TOGETHER, "who leads", elected).await
+        within(TOGETHER, "an elected leader", elected).await
     };
-    // From one to the next.
+    // Transfers leadership three times in a row.
     for _ in 0..3 {
         let leads = leader().await;
         for machine in machines.machines.iter().filter(|m| m.name != leads) {
             assert_eq!(machine.with_the_address().await, None);
             let url = machine.desired().etcd.peer_url;
             let nothing = machine.cluster.forfeit(machine.address(), &url, true).await;
-            assert_eq!(nothing, Ok(None), "only who leads hands over");
+            assert_eq!(nothing, Ok(None), "only the leader transfers leadership");
         }
         let machine = machines.machines.iter().find(|m| m.name == leads).unwrap();
         let action = machine.with_the_address().await.unwrap();
@@ -176,7 +177,7 @@ async fn what_is_copied_is_whole(machines: &Machines) {
         left = remaining;
     }
     assert_eq!(left, 0);
-    // etcdutl finds the digest at its end right, or refuses it.
+    // etcdutl rejects a snapshot whose trailing digest is wrong.
     let file = machine.scratch.path().join("snapshot.db");
     crate::durable::replace(&file, &bytes, 0o600).unwrap();
     let restored = Command::new(etcd_tool("etcdutl"))

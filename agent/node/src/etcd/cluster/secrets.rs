@@ -158,8 +158,8 @@ mod tests {
         let named = |key: &str| [SEALED, key.as_bytes(), &value[SEALED.len() + 5..]].concat();
         let data = [
             of("ours", value.clone()),
-            of("of another name", named("key2:")),
-            of("of another kind", b"k8s:enc:kms:v2:kms:..".to_vec()),
+            of("other key name", named("key2:")),
+            of("other provider", b"k8s:enc:kms:v2:kms:..".to_vec()),
         ];
         let keys = |byte: u8| EncryptionKeys {
             previous: Some(machine_pki::Secret::new(BASE64.encode(&[byte; 32]))),
@@ -171,7 +171,7 @@ mod tests {
                 .map(|one| &*one.name)
                 .collect::<Vec<_>>()
         };
-        assert_eq!(unread(1), ["of another name", "of another kind"]);
+        assert_eq!(unread(1), ["other key name", "other provider"]);
         assert_eq!(unread(2)[0], "ours");
     }
 }

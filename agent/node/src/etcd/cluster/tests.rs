@@ -15,10 +15,10 @@ async fn who_could_not_be_remembered_is_not_added() {
     std::fs::remove_dir_all(&folder).unwrap();
     assert!(ledger.keep_control_planes(&[]).is_err());
     let why = join().await;
-    assert!(why.contains("could not be remembered"), "{why}");
+    assert!(why.contains("membership could not be stored in the ledger"), "{why}");
     std::fs::create_dir(&folder).unwrap();
     let why = join().await;
-    assert!(why.contains("no other member is known"), "{why}");
+    assert!(why.contains("no other etcd member is known"), "{why}");
 }
 
 #[test]

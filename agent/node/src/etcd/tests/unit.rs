@@ -1,4 +1,5 @@
-//! The image's `etcd.service` on systemd itself, started and stopped by the planner's word.
+//! Runs the image's `etcd.service` on a real systemd, and starts and stops it with the planner's
+//! actions.
 
 mod real {
     use std::net::{IpAddr, Ipv4Addr};
@@ -24,8 +25,8 @@ mod real {
 
     const UNIT: &str = include_str!("../../../../machined/dist/etcd.service");
 
-    /// What a manager of users cannot do everywhere: its own view of the file system. And what the test's
-    /// has none of: other units.
+    /// Directives that the test removes. A user manager cannot always create a private view of the
+    /// file system, and the test's manager has no other units to depend on.
     const LEFT_OUT: [&str; 10] = [
         "RequiresMountsFor=",
         "ProtectSystem=",
@@ -39,7 +40,7 @@ mod real {
         "ProtectHostname=",
     ];
 
-    /// For a start on a busy machine, after the unit's pause.
+    /// How long a start may take on a busy test host, including the unit's restart delay.
     const START: Duration = Duration::from_secs(120);
 
     struct Lab {
@@ -47,7 +48,7 @@ mod real {
         scratch: Scratch,
         ports: Ports,
         bundle: Bundle,
-        /// The same machine, with a static pod.
+        /// The same machine, configured to run etcd as a static pod.
         pod: Bundle,
         address: IpAddr,
         inputs: Option<String>,
@@ -97,7 +98,7 @@ mod real {
             lab
         }
 
-        /// As of this machine, in a text of any.
+        /// Rewrites the paths and ports in `text` to those of this test.
         fn here(&self, text: &str) -> String {
             let root = self.scratch.path();
             let text = text.replace("/etc/etcd/", &format!("{}/etc/etcd/", root.display()));
@@ -133,7 +134,8 @@ mod real {
         async fn observe(&self) -> Observed {
             let desired = self.desired();
             let wal = self.here("/var/lib/etcd/member/wal");
-            // One that is as it was written is as it is desired.
+            // The written file has relocated paths. If it matches a desired file after relocation,
+            // report the desired file's digest.
             let told = desired.etcd.start.iter().chain(&desired.etcd.begun);
             let path = desired.etcd.start.as_ref().unwrap().path.clone();
             let there = files::look(&self.here(&path));
@@ -157,7 +159,8 @@ mod real {
             observed
         }
 
-        /// What the stage says of this look, carried out.
+        /// Plans the etcd stage for `observed`, executes the actions, and returns their
+        /// descriptions.
         async fn carry_out(&mut self, observed: &Observed) -> Vec<String> {
             let verdict = verdict(Stage::Etcd, &self.desired(), observed, 0).unwrap();
             let Verdict::Act { actions } = verdict else {
@@ -188,10 +191,10 @@ mod real {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             };
-            within(START, "etcd's health", serves).await;
+            within(START, "etcd to become healthy", serves).await;
         }
 
-        /// The arguments of whatever has this machine's data directory.
+        /// Returns the arguments of every process that uses this machine's data directory.
         fn running(&self) -> Vec<String> {
             let own = format!("--data-dir={}", self.here("/var/lib/etcd"));
             let processes = std::fs::read_dir("/proc").unwrap().flatten();
@@ -232,14 +235,14 @@ mod real {
         assert!(expected.len() > 15, "{expected:?}");
         assert_eq!(lab.running(), expected);
 
-        // systemd starts it again by itself, with the same data.
+        // systemd restarts etcd automatically, with the same data.
         lab.bench.crash(ETCD).await;
         let again = async {
             while lab.unit().await.restarts == 0 {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        within(START, "its restart", again).await;
+        within(START, "systemd to restart etcd", again).await;
         lab.serves().await;
 
         let mut discard = lab.observe().await;
@@ -259,7 +262,7 @@ mod real {
         assert_eq!(lab.carry_out(&discard).await, stopped);
         assert_eq!(lab.unit().await.active_state, "inactive");
         assert_eq!(lab.data().runs(), Probe::Absent);
-        // Whoever starts it now: it has nothing to begin with.
+        // Without its environment file, the unit cannot be started.
         let refused = lab.bench.systemd.start(ETCD).await.unwrap_err();
         assert!(
             refused.to_string().contains("cannot start etcd.service"),

@@ -1,9 +1,9 @@
-//! The adapter against two managers: one that a test scripts, and systemd
-//! itself, run as a private user manager. Both must give the same answers, so
-//! the scripted one cannot drift from the truth.
+//! Tests the systemd adapter against two managers: a scripted mock, and a real systemd that runs as
+//! a private user manager. Both must pass the same scenarios, so the mock cannot drift from
+//! systemd's behavior.
 #![allow(
     clippy::disallowed_methods,
-    reason = "a power cut may tear a test's files"
+    reason = "test files do not need to survive a power cut"
 )]
 
 pub(crate) mod bench;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bench::Bench;
 
-/// For a whole scenario, on a busy machine.
+/// The time limit for a whole scenario on a busy test host.
 const LIMIT: Duration = Duration::from_secs(90);
 
 macro_rules! scenarios {
@@ -102,7 +102,7 @@ mod queue {
     }
 }
 
-// Only a script can be this quick; on a busy machine so can systemd.
+// Only the mock can force this ordering, but a real systemd on a busy machine can produce it too.
 #[tokio::test]
 async fn a_job_that_ends_before_the_call_returns_is_seen() {
     let bench = Bench::scripted().await;

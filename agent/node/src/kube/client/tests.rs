@@ -39,7 +39,7 @@ async fn a_kept_connection_that_was_closed_is_no_error() {
     let client = api.client();
     client.check("/").await.unwrap();
     api.hang_up();
-    // Whether its end has been noticed by now or not.
+    // The request must succeed whether or not the client has noticed the close yet.
     client.check("/").await.unwrap();
     assert_eq!(api.connections(), 2);
 }
@@ -73,7 +73,7 @@ async fn what_is_refused_says_why_and_where_nobody_is_it_is_known() {
             }
         }
     };
-    within(Duration::from_secs(20), "nobody listens", gone).await;
+    within(Duration::from_secs(20), "the connection to be refused", gone).await;
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn a_watch_reads_lines_however_they_come_and_ends_with_the_connection() {
             "{path}"
         );
         let parts = stream::iter(parts.map(Bytes::from)).then(async |part| {
-            // As parts of their own.
+            // The delay makes each chunk arrive separately.
             tokio::time::sleep(Duration::from_millis(20)).await;
             part
         });
@@ -105,7 +105,7 @@ async fn a_watch_reads_lines_however_they_come_and_ends_with_the_connection() {
         assert_eq!((event.kind.as_str(), event.object), (kind, object));
     }
     api.hang_up();
-    let end = within(Duration::from_secs(10), "the end", watch.next()).await;
+    let end = within(Duration::from_secs(10), "the end of the watch", watch.next()).await;
     assert!(end.is_none(), "{end:?}");
 }
 
@@ -181,14 +181,14 @@ async fn the_api_server_says_where_objects_are() {
     assert_eq!(
         api.asked().len(),
         2,
-        "once for each group: {:?}",
+        "discovery must run once per API group: {:?}",
         api.asked()
     );
     for (version, kind) in [("v1", "Ox"), ("example.org/v2", "Ox")] {
         let why = resources.path(&client, &object(version, kind, None)).await;
-        let expected = format!("the cluster knows no kind {kind} in {version}");
+        let expected = format!("the cluster does not serve kind {kind} in API version {version}");
         assert_eq!(why.unwrap_err().to_string(), expected);
     }
-    // Asked about again: it may have been defined since.
+    // An unknown kind repeats the discovery, because it may have been defined since.
     assert_eq!(api.asked().len(), 4, "{:?}", api.asked());
 }

@@ -96,7 +96,7 @@ fn the_grace_period_of_a_deletion_overrides_the_pods_own() {
 #[test]
 fn only_an_earlier_runs_cordon_is_taken_back() {
     let marked = |boot: &str| BTreeMap::from([(MARK.to_owned(), boot.to_owned())]);
-    assert!(cordoned_here(&marked("an earlier one")));
+    assert!(cordoned_here(&marked("an earlier run")));
     assert!(cordoned_here(&marked(&boot::run_id())));
     assert!(!cordoned_here(&BTreeMap::new()));
 }
@@ -118,19 +118,20 @@ async fn an_unreachable_api_does_not_delay_a_kubelet_restart() {
     let said = told(away, Duration::from_secs(60)).await;
     assert_eq!(
         said,
-        ["gave up after 0 s, because API requests fail: /etc/kubernetes/admin.conf: not there"]
+        ["drain gave up after 0 s, because API requests fail: /etc/kubernetes/admin.conf: not there"]
     );
-    // A request that is under way when the time is over.
+    // The time limit expires while a request is in flight.
     let api = api(vec![], vec![vec![]]).await;
     tokio::time::pause();
     let said = told(Ok(api.client()), Duration::ZERO).await;
     assert_eq!(
         said,
-        ["gave up after 0 s, because API requests fail: the API server did not answer"]
+        ["drain gave up after 0 s, because API requests fail: the API server did not respond"]
     );
 }
 
-// An API server of a few answers. No pod is no answer.
+// Starts a mock API server that returns the pod lists in order and repeats the last one. A list
+// that starts with `null` produces a 503.
 async fn api(nodes: Vec<Value>, pods: Vec<Vec<Value>>) -> ApiServer {
     let pods = Mutex::new(pods);
     ApiServer::start(move |asked| {
@@ -145,7 +146,7 @@ async fn api(nodes: Vec<Value>, pods: Vec<Vec<Value>>) -> ApiServer {
                     pods[0].clone()
                 };
                 match now.first() {
-                    Some(Value::Null) => (503, json!({"message": "it is away"})),
+                    Some(Value::Null) => (503, json!({"message": "service unavailable"})),
                     _ => list(json!(now)),
                 }
             }
@@ -155,7 +156,7 @@ async fn api(nodes: Vec<Value>, pods: Vec<Vec<Value>>) -> ApiServer {
                 json!({"resources": [{"name": "pods/eviction",
                 "kind": "Eviction", "namespaced": true, "group": "policy", "version": "v7"}]}),
             ),
-            // Its budget holds this one back.
+            // A PodDisruptionBudget blocks this eviction.
             ("POST", "/api/v1/namespaces/n/pods/held/eviction") => {
                 (429, json!({"message": "it would violate the budget"}))
             }
@@ -187,7 +188,7 @@ async fn pods_are_evicted_until_none_is_left() {
     )
     .await;
     let said = told(Ok(api.client()), Duration::from_secs(60)).await;
-    assert_eq!(said, ["pods to evict: n/p", "done: the pods have left"]);
+    assert_eq!(said, ["pods to evict: n/p", "done: all pods were evicted"]);
     let asked = api.asked();
     assert_eq!(asked[1], "PATCH /api/v1/nodes/cp1");
     let evicted = "POST /api/v1/namespaces/n/pods/p/eviction";
@@ -201,7 +202,7 @@ async fn a_pod_that_stays_is_named_at_the_deadline() {
     let said = told(Ok(api.client()), Duration::from_secs(2)).await;
     let last = said.last().unwrap();
     assert!(
-        last.starts_with("timed out after ") && last.ends_with("pods still on the node: n/p"),
+        last.starts_with("drain timed out after ") && last.ends_with("pods still on the node: n/p"),
         "{last}"
     );
 }
@@ -219,8 +220,8 @@ async fn why_a_pod_may_not_leave_is_said_once_also_where_it_has_nowhere_to_go() 
         [
             "pods to evict: n/held",
             "cannot evict n/held: it would violate the budget",
-            "API request failed, retrying: it is away",
-            "done: the pods have left"
+            "API request failed, retrying: service unavailable",
+            "done: all pods were evicted"
         ]
     );
 }
@@ -229,7 +230,7 @@ async fn why_a_pod_may_not_leave_is_said_once_also_where_it_has_nowhere_to_go() 
 async fn a_lone_node_is_not_cordoned() {
     let api = api(vec![node("cp1", json!({}))], vec![vec![]]).await;
     let said = told(Ok(api.client()), Duration::from_secs(60)).await;
-    assert_eq!(said, ["skipped: there is no other node to take the pods"]);
+    assert_eq!(said, ["skipped: the cluster has no other node that could run the pods"]);
     assert_eq!(api.asked().len(), 1);
 }
 
@@ -240,7 +241,7 @@ async fn a_strict_drain_is_held_by_whatever_keeps_it_from_evicting() {
     let twice = vec![pod(json!({"metadata": {"name": "twice"}}))];
     let answers = api(nodes, vec![vec![Value::Null], twice.clone(), twice, vec![]]).await;
     let refused = ["cannot evict n/twice: it has two budgets"];
-    for held in [&["cannot drain: it is away"][..], &refused, &refused, &[]] {
+    for held in [&["cannot drain: service unavailable"][..], &refused, &refused, &[]] {
         drain.pass(&Ok(answers.client()), "cp1", &drop).await;
         assert_eq!(drain.seen.held, held);
         assert_eq!(drain.seen.is_over(), held.is_empty());

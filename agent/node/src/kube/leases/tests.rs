@@ -16,7 +16,8 @@ fn only_a_lease_of_this_machine_is_given_up_and_only_as_seen() {
     assert_eq!(given_up(&json!({ "spec": {} }), ours), None);
 }
 
-/// What is asked where a lease has this holder, and what taking it says.
+/// Tries to acquire a lease that has this holder. Returns the result and the requests that were
+/// sent.
 async fn taken(holder: Option<&'static str>) -> (Result<(), String>, Vec<String>) {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&asked);
@@ -28,7 +29,7 @@ async fn taken(holder: Option<&'static str>) -> (Result<(), String>, Vec<String>
         let not_found = (404, json!({ "message": "not found" }));
         match (asked.method.as_str(), place.as_str(), holder) {
             ("GET", _, None) => not_found,
-            // There is no namespace at first.
+            // The namespace does not exist at first.
             ("POST", "leases", _) if !again => not_found,
             ("GET", _, Some(holder)) => (
                 200,
@@ -57,7 +58,7 @@ async fn a_lease_is_taken_from_nobody() {
         assert_eq!(taken(Some(free)).await, (Ok(()), asked), "{free}");
     }
     for other in ["cp1_b2f0", "cp2_machined"] {
-        let why = format!("{other} has the lease kube-controller-manager");
+        let why = format!("lease kube-controller-manager is held by {other}");
         assert_eq!(taken(Some(other)).await, (Err(why), vec![get.to_owned()]));
     }
 }

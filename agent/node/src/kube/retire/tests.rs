@@ -34,7 +34,7 @@ async fn who_listens_is_told_from_who_does_not() {
 
 #[tokio::test]
 async fn every_lease_is_tried_and_only_what_failed_is_an_error() {
-    // Reading the first fails; the second is another's by the time it is given up.
+    // Reading the first lease fails. The second lease has changed by the time it is released.
     let asked = std::sync::Arc::new(Mutex::new(Vec::new()));
     let heard = std::sync::Arc::clone(&asked);
     let api = ApiServer::start(move |asked| {
@@ -53,7 +53,7 @@ async fn every_lease_is_tried_and_only_what_failed_is_an_error() {
     let error = give_leases_up(Ok(api.client()), "cp1").await.unwrap_err();
     let said = error.to_string();
     assert!(
-        said.starts_with("cannot give up lease kube-controller-manager: ")
+        said.starts_with("cannot release lease kube-controller-manager: ")
             && said.contains("no etcd"),
         "{said}"
     );

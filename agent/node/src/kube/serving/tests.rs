@@ -55,11 +55,11 @@ fn what_a_request_asks_is_read_or_it_is_said_why_not() {
     assert_eq!(asks.common_names, ["system:node:w1"]);
     let long = BASE64.encode(&[b'x'; LONGEST]);
     for (request, expected) in [
-        ("", "parse certificate request: "),
-        ("%", "it is no text in base64"),
-        (&BASE64.encode(&[0xff]), "it is no text in base64"),
-        (&BASE64.encode(b"x"), "parse certificate request: "),
-        (&long, "it is longer than"),
+        ("", "cannot parse the certificate signing request: "),
+        ("%", "the request is not base64-encoded text"),
+        (&BASE64.encode(&[0xff]), "the request is not base64-encoded text"),
+        (&BASE64.encode(b"x"), "cannot parse the certificate signing request: "),
+        (&long, "the request is longer than"),
     ] {
         match seen(request).asks {
             Probe::Unreadable(why) => assert!(why.starts_with(expected), "{why}"),
@@ -96,7 +96,7 @@ async fn a_look_takes_open_requests_from_the_watch() {
     let events = [
         event("ADDED", csr("b", "", json!([]))),
         event("MODIFIED", csr("a", "", condition("Denied"))),
-        // No news: not open before, and not now.
+        // Not a change: this request was not pending before, and is not now.
         event("MODIFIED", csr("done", "", condition("Approved"))),
         event("DELETED", csr("b", "", json!([]))),
     ];
@@ -128,15 +128,15 @@ async fn a_look_takes_open_requests_from_the_watch() {
             assert_eq!(one, Some(()));
             assert_eq!(names().unwrap(), expected);
         }
-        let end = within(Duration::from_secs(10), "the end", news.next()).await;
+        let end = within(Duration::from_secs(10), "the end of the watch", news.next()).await;
         assert_eq!(end, None);
     }
-    assert_eq!(names(), None, "nobody watches any more");
+    assert_eq!(names(), None, "the list must be cleared when the watch ends");
     assert_eq!(api.asked().len(), 2);
 }
 
-/// What comes of approving `a`, where the API server has this and answers the change so; and how many
-/// changes were asked for.
+/// Approves CSR `a` on a mock API server that answers GET with `stored` and PATCH with the status
+/// `change`. Returns the result and the number of patches.
 async fn approving(there: (u16, Value), change: u16) -> (Result<bool, Error>, usize) {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);

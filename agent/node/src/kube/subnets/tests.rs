@@ -3,7 +3,8 @@ use serde_json::Value;
 use super::*;
 use crate::testing::api_server::ApiServer;
 
-/// What becomes of it where these nodes are there, and a change is answered in this way.
+/// Assigns a pod subnet on a mock API server that lists `nodes` and answers the patch with
+/// `patched`.
 async fn tried(nodes: Value, patched: (u16, Value)) -> Result<Option<String>, String> {
     let api = ApiServer::start(move |asked| match asked.method.as_str() {
         "GET" => (200, json!({ "items": nodes })),
@@ -20,17 +21,18 @@ async fn nobody_is_given_what_another_has_by_now() {
     let done = (200, json!({}));
     for (nodes, said) in [
         (json!([node("cp1", "10.244.0.0/24")]), None),
-        // Its own is given once more.
+        // Assigning a node its own subnet again is allowed.
         (json!([node("cp2", "10.244.1.0/24")]), None),
         (
             json!([node("cp3", "10.244.1.0/25")]),
-            Some("node cp3 has one of them by now"),
+            Some("node cp3 now has an overlapping pod subnet"),
         ),
     ] {
         let said = said.map(str::to_owned);
         assert_eq!(tried(nodes, done.clone()).await, Ok(said));
     }
-    // Refused is certain; an error of the API server's own is not.
+    // A rejection means that the patch was not applied. After a server error, the outcome is
+    // unknown.
     let no = |code| (code, json!({ "message": "no" }));
     assert_eq!(tried(json!([]), no(422)).await, Ok(Some("no".to_owned())));
     assert_eq!(tried(json!([]), no(504)).await, Err("no".to_owned()));

@@ -1,4 +1,5 @@
-//! See `just adapters`.
+//! Tests applying objects, updating nodes and the permissions for joining against a real API
+//! server. Run them with `just adapters`.
 
 mod admission;
 mod applied;
@@ -27,7 +28,7 @@ use crate::testing::{Scratch, within};
 const NODE: &str = "cp1";
 const JOINING: &str = "system:bootstrappers:kubeadm:default-node-token";
 
-/// Kind, namespace and name to resourceVersion of all that we apply.
+/// Maps the kind, namespace and name of each object that the agent applies to its resource version.
 fn versions(cluster: &ControlPlane) -> BTreeMap<String, String> {
     let list =
         json!({ "apiVersion": "v1", "kind": "List", "items": cluster.desired.objects.wanted });
@@ -77,7 +78,7 @@ async fn every_object_is_applied_and_a_second_time_changes_nothing() {
         .unwrap();
     assert_eq!(versions(&cluster), first);
 
-    // What somebody else changed is ours again.
+    // Applying again reverts a user's edit.
     let patch = r#"{"data":{"kubeconfig":"mine"}}"#;
     let change = [
         "-n",
@@ -120,7 +121,7 @@ async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
     let cluster = ControlPlane::start_on(Some(etcd)).await;
     assert!(cluster.desired.etcd.start.is_none() && cluster.desired.etcd.elsewhere);
     let authorities = &cluster.bundle.secrets.as_ref().unwrap();
-    assert!(authorities.etcd_ca.is_none(), "nothing here signs for it");
+    assert!(authorities.etcd_ca.is_none(), "an external etcd needs no etcd CA in the cluster secrets");
     for (path, mode) in [
         ("/etc/kubernetes/pki/apiserver-etcd-client.key", 0o600),
         ("/etc/kubernetes/pki/etcd/ca.crt", 0o644),
@@ -147,7 +148,7 @@ async fn an_api_server_serves_from_an_etcd_of_somebody_else() {
     let kept = "/registry/configmaps/kube-public/cluster-info";
     let kept = etcdctl(&scratch, &url, &["get", kept, "--keys-only"]);
     assert!(printed(kept).contains("cluster-info"));
-    // What a stock kubeadm join would read of it.
+    // `kubeadm join` reads the external etcd's URL from this ConfigMap.
     let shown = [
         "-n",
         "kube-system",
@@ -209,7 +210,7 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
     for _ in 0..2 {
         kube.mark(access, NODE, &change).await.unwrap();
         let Probe::Seen(seen) = kube.node(access, NODE).await else {
-            panic!("the node is there");
+            panic!("the node must exist");
         };
         assert_eq!(seen.labels["theirs"], "stays");
         assert_eq!(seen.annotations["example.com/Rack"], annotations[0].1);
@@ -222,10 +223,10 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
         let theirs = |taint: &&(String, String, String)| taint.0 == "theirs";
         assert_eq!(seen.taints.iter().filter(theirs).count(), 1);
         assert_eq!(seen.pod_cidrs, ["10.244.0.0/24".parse().unwrap()]);
-        assert!(!seen.ready, "no kubelet says so");
+        assert!(!seen.ready, "no kubelet has reported the node as ready");
     }
 
-    // And taken back, by key and effect.
+    // Taints are removed by key and effect.
     let (key, _, effect) = taints[0].clone();
     let back = NodeChange {
         annotations: [(annotations[0].0.clone(), None)].into(),
@@ -238,7 +239,7 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
     for _ in 0..2 {
         kube.mark(access, NODE, &back).await.unwrap();
         let Probe::Seen(seen) = kube.node(access, NODE).await else {
-            panic!("the node is there");
+            panic!("the node must exist");
         };
         assert!(!seen.annotations.contains_key(&annotations[0].0));
         let keys: Vec<_> = seen.taints.iter().map(|taint| taint.0.as_str()).collect();
@@ -248,7 +249,7 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
         );
     }
 
-    // Two at once: one is refused, and looks again.
+    // Of two concurrent updates, one gets a conflict and retries.
     let taint = |key: String| NodeChange {
         taints: vec![(key, String::new(), "NoSchedule".to_owned())],
         ..NodeChange::default()
@@ -261,7 +262,7 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
         both.1.unwrap();
     }
     let Probe::Seen(seen) = kube.node(access, NODE).await else {
-        panic!("the node is there");
+        panic!("the node must exist");
     };
     let put = |taint: &&(String, String, String)| taint.0.contains('-') && !taint.0.contains('/');
     assert_eq!(
@@ -275,7 +276,7 @@ async fn a_node_is_marked_and_no_taint_is_lost() {
 #[tokio::test]
 async fn an_api_server_that_is_away_is_a_value() {
     let mut cluster = ControlPlane::start().await;
-    // It hangs: the kernel still takes the connection.
+    // The API server hangs, but the kernel still accepts connections.
     cluster.api_server.signal(Signal::STOP);
     let (kube, access) = (super::super::Kube::default(), cluster.access.clone());
     let probes = async {
@@ -349,7 +350,7 @@ fn rights(cluster: &ControlPlane) {
     let csr = "certificatesigningrequests";
     let table: [(&[&str], bool, &[&str]); 14] = [
         (&token, true, &["create", csr]),
-        // The controller manager approves by itself what this allows.
+        // The controller manager automatically approves the requests that this permission allows.
         (&token, true, &["create", csr, "--subresource=nodeclient"]),
         (
             &token,
@@ -397,8 +398,8 @@ fn rights(cluster: &ControlPlane) {
     }
 }
 
-/// What `kubeadm join` reads before it is anyone. Not by kubectl, which asks for a
-/// name and a password rather than being nobody.
+/// Checks what `kubeadm join` reads anonymously. kubectl is not used, because it prompts for a
+/// username and password instead of connecting anonymously.
 async fn cluster_info(cluster: &ControlPlane) {
     let authority = std::fs::read_to_string(cluster.path("/etc/kubernetes/pki/ca.crt")).unwrap();
     let host = cluster.address.to_string();
@@ -426,7 +427,7 @@ async fn cluster_info(cluster: &ControlPlane) {
     }
 }
 
-/// A worker's first request, with the kubeconfig that we write for it.
+/// Sends a worker's first request with the bootstrap kubeconfig that the agent writes.
 fn token(cluster: &ControlPlane) {
     let ours = |file: &&machine_plan::files::RenderedFile| file.path == BOOTSTRAP_KUBECONFIG;
     let file = cluster.worker.authorities.iter().find(ours).unwrap();
@@ -449,7 +450,7 @@ fn token(cluster: &ControlPlane) {
     let groups = made["spec"]["groups"].as_array().unwrap();
     assert!(groups.contains(&JOINING.into()), "{groups:?}");
 
-    // One letter of the token changed: nobody.
+    // A token with one character changed is rejected.
     let text = std::fs::read_to_string(&config).unwrap();
     let at = text.find("token: ").unwrap() + "token: ".len();
     let token = text[at..].lines().next().unwrap();

@@ -72,11 +72,11 @@ async fn a_list_says_what_is_wrong_and_no_secret() {
     let seen: Vec<_> = found.iter().map(|t| (t.expires_ms, &*t.problem)).collect();
     let expected = [
         (Some(32_472_144_000_000), ""),
-        (Some(978_307_200_000), "it has expired"),
-        (None, "its expiration is no time"),
+        (Some(978_307_200_000), "the token has expired"),
+        (None, "the token's expiration is not a valid timestamp"),
         (
             None,
-            "its Secret bootstrap-token-other is not named after its id",
+            "the name of Secret bootstrap-token-other does not match the token's id",
         ),
     ];
     assert_eq!(seen, expected);

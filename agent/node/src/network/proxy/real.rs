@@ -1,4 +1,5 @@
-//! See `just adapters`.
+//! Tests detecting kube-proxy's nftables rules, and removing them with a real kube-proxy. Run it
+//! with `just adapters`.
 
 use std::process::Command;
 
@@ -14,7 +15,8 @@ fn its_rules_are_told_from_anybody_elses_and_go_by_its_own_word() {
         space.run(|| has_rules().unwrap())
     };
     assert!(!ruled(""));
-    // kubelet's own, another's of that name, and more than fit into one answer.
+    // kubelet's chains, more than fit in one netlink response, and a chain with kube-proxy's name
+    // in another table.
     let many: String = (0..3000)
         .map(|number| format!("add chain ip nat KUBE-KUBELET-{number}\n"))
         .collect();
@@ -28,7 +30,7 @@ fn its_rules_are_told_from_anybody_elses_and_go_by_its_own_word() {
     assert!(ruled(
         "add table ip kube-proxy\nadd chain ip kube-proxy services\n"
     ));
-    // As machined-proxy-cleanup.service has it.
+    // The same command as in `machined-proxy-cleanup.service`.
     let cleaned = space.run(|| {
         let mut program = Command::new(kubernetes_program(NAME));
         program.arg("--cleanup").output().unwrap()

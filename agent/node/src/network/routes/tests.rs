@@ -17,7 +17,7 @@ async fn seen() -> Vec<Route> {
     routes
 }
 
-// In a network of its own, which ends with the thread.
+// Runs the test in its own network namespace, which is destroyed when the thread ends.
 fn alone<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     let thread = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET).expect("make a network namespace: run as root");
@@ -86,7 +86,7 @@ fn a_route_that_is_refused_is_named_and_keeps_no_other_back() {
             .unwrap_err()
             .to_string();
         assert!(
-            refused.contains("10.244.1.0/24 through 192.0.2.1"),
+            refused.contains("10.244.1.0/24 via 192.0.2.1"),
             "{refused}"
         );
         assert_eq!(seen().await, [near]);

@@ -1,4 +1,4 @@
-//! With etcd: a member of our own manifest, and its copies.
+//! Tests backups against a real etcd member that is started from the agent's own manifest.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -63,8 +63,8 @@ impl Lab {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        let own = within(START, "etcd serves", serves).await;
-        // One folder with etcd's programs and what stands for the one that speaks S3.
+        let own = within(START, "etcd to serve requests", serves).await;
+        // One directory holds the etcd binaries and the mock S3 uploader.
         let programs = root.join("bin");
         std::fs::create_dir(&programs).unwrap();
         for name in ["etcd", "etcdutl"] {
@@ -155,7 +155,7 @@ async fn a_copy_counts_once_it_was_restored_and_read() {
     lab.put(&["/registry/namespaces/kube-system", "/registry/pods/a"]);
     assert_eq!(lab.take(|_| {}).await.failed, None);
     let kept = lab.backup.folder.list().unwrap().pop().unwrap();
-    // Three of Kubernetes', and what machines keep for each other.
+    // Three Kubernetes keys, plus the keys that the agents use to coordinate.
     assert!(
         (4..=5).contains(&kept.keys) && kept.revision > 4,
         "{kept:?}"
@@ -172,7 +172,7 @@ async fn a_copy_counts_once_it_was_restored_and_read() {
     assert_eq!((last.name, last.taken), (kept.name.clone(), kept.taken));
     assert_eq!(record.taking, None);
 
-    // The same of a cluster that was recovered once.
+    // Verification also works for a cluster that was recovered before.
     let (recovered, copy) = (
         lab.scratch.path().join("recovered"),
         lab.scratch.path().join("copy"),
@@ -194,7 +194,7 @@ async fn a_copy_counts_once_it_was_restored_and_read() {
     assert_eq!((proof.keys, proof.begun), (kept.keys, true));
     assert!(proof.revision > 1_000_000_000);
 
-    // From a look that is old, another machine has begun since.
+    // The job is based on a stale observation: another machine has started a backup since.
     let late = lab.take(|job| job.over = Some(1)).await;
     assert!(late.early && lab.names() == [kept.name.clone()]);
     let taking = machine_plan::backup::Taking {
@@ -207,14 +207,14 @@ async fn a_copy_counts_once_it_was_restored_and_read() {
     assert_eq!(claimed.unwrap().unwrap().unwrap().name, kept.name);
     assert!(lab.take(|job| job.over = Some(over)).await.early);
 
-    // One a second, and the oldest goes.
+    // At most one backup per second is possible. The oldest backup is pruned.
     for _ in 0..2 {
         tokio::time::sleep(Duration::from_millis(1100)).await;
         assert_eq!(lab.take(|_| {}).await.failed, None);
     }
     assert!(lab.names().len() == 2 && !lab.names().contains(&kept.name));
     let files = std::fs::read_dir(lab.scratch.path().join("backups")).unwrap();
-    assert_eq!(files.count(), 4, "nothing of a proof is left");
+    assert_eq!(files.count(), 4, "the test restore must leave no files behind");
 }
 
 #[tokio::test]
@@ -225,7 +225,7 @@ async fn what_is_no_good_is_not_kept() {
     let end = lab.take(|_| {}).await;
     let why = end.failed.unwrap().why;
     assert!(
-        why.contains("no good") && why.contains("/no/such/folder"),
+        why.contains("failed verification") && why.contains("/no/such/folder"),
         "{why}"
     );
     assert_eq!(lab.names(), [""; 0]);
@@ -233,7 +233,7 @@ async fn what_is_no_good_is_not_kept() {
     lab.backup.room = |_| Ok(Room::default());
     let why = lab.take(|_| {}).await.failed.unwrap().why;
     assert!(
-        why.starts_with("no room") && lab.names().is_empty(),
+        why.starts_with("not enough disk space for an etcd backup") && lab.names().is_empty(),
         "{why}"
     );
 }
@@ -246,11 +246,11 @@ async fn a_copy_tells_which_secrets_are_encrypted_in_it() {
     let put = |name: &str, value: &str| {
         lab.tell(&["put", &format!("/registry/secrets/{name}"), value]);
     };
-    // More than there is room for in a message, and in a page.
+    // More data than fits in one message or in one database page.
     for number in 0..30 {
         put(&format!("a/{number}"), &locked);
     }
-    put("a/0", "k8s: written anew without a key");
+    put("a/0", "k8s: rewritten without encryption");
     lab.tell(&["del", "/registry/secrets/a/1"]);
     put("a/2", ENCRYPTED);
     assert_eq!(lab.take(|_| {}).await.failed, None);

@@ -1,4 +1,4 @@
-//! With what stands for the program that speaks S3.
+//! Tests backup uploads with a shell script in place of the S3 uploader.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -75,7 +75,8 @@ async fn what_is_not_sent_is_said_and_what_is_sent_is_sent_once() {
     let unsent = backup.sent(&job(7)).await.unsent.unwrap();
     assert!(unsent.next.contains("clock"), "{}", unsent.next);
 
-    // Those that would be taken away there at once are not sent. That older ones cannot be is no reason to send again.
+    // Backups that the bucket's retention would delete at once are not uploaded. A failure to prune
+    // older backups does not cause another upload.
     let told = scratch.path().join("told");
     let says = r#"echo '{"sent":4}'; echo '{"later":1}'; echo '{"unpruned":"AccessDenied"}'"#;
     script(scratch.path(), &format!("cat >>{}; {says}", told.display()));
@@ -87,7 +88,7 @@ async fn what_is_not_sent_is_said_and_what_is_sent_is_sent_once() {
     let place = |copy: usize| told.find(&format!("\"name\":\"{}\"", copies[copy].name));
     assert!(
         place(2).unwrap() < place(1).unwrap(),
-        "the newest first: {told}"
+        "the newest backup must be uploaded first: {told}"
     );
     assert_eq!(
         (place(0), told.matches("\"secret_key\":\"secret\"").count()),

@@ -1,4 +1,4 @@
-//! An etcd that is full, and one whose data differs: both take no writes, and are led back from there.
+//! Tests recovery from the NOSPACE and CORRUPT alarms, both of which make etcd reject writes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,11 +11,11 @@ use machine_plan::observed::Probe;
 use super::machines::{Machines, agent};
 use crate::etcd::cluster::EtcdClient;
 
-/// What it may grow to, in bytes: small enough to be filled in a moment.
+/// The database quota in bytes, small enough to fill quickly.
 const QUOTA: u64 = 8 << 20;
 
 impl EtcdClient {
-    /// An alarm for room, as if this member had raised it.
+    /// Raises a NOSPACE alarm on behalf of this member.
     pub(super) async fn raise(&self, at: IpAddr, id: MemberId) {
         self.raised(at, id, AlarmType::Nospace).await;
     }
@@ -47,17 +47,18 @@ async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
     let founded = async |this: &mut Machines| {
         this.listed(0).len() == 1 && !this.machines[0].ledger.bootstrapping()
     };
-    machines.until("a cluster of one", founded).await;
+    machines.until("a single-member cluster", founded).await;
     let machine = machines.machines[0].clone();
-    // By hand first.
+    // First recover manually, with the agent stopped.
     machines.agents[0].abort();
     let (cluster, own) = (&machine.cluster, machine.address());
     let at = BTreeSet::from([own]);
     assert!(!cluster.is_alarmed(own).await);
 
-    // One key, over and over: all but the last is what nobody needs, and nothing of it can be given back.
+    // Overwrites one key repeatedly. The old revisions fill the database, and defragmentation alone
+    // cannot free them.
     let large = "x".repeat(100_000);
-    assert!((0..200).any(|_| !machines.takes(&large)), "it takes all");
+    assert!((0..200).any(|_| !machines.takes(&large)), "etcd never reached its quota");
     assert!(cluster.is_alarmed(own).await);
     let asked = cluster.ask(&at).await;
     assert!(asked.members.seen().is_some_and(|all| all.len() == 1));
@@ -80,7 +81,7 @@ async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
     cluster.defragment(own).await.unwrap();
     assert!(told(&mut cluster.look(&at).await).db_bytes > QUOTA / 2);
 
-    // Twice, as one that was cut short is asked again.
+    // Compacts twice, because an interrupted compaction is retried.
     for _ in 0..2 {
         assert!(cluster.compact(&at).await.unwrap() > 50);
     }
@@ -91,19 +92,19 @@ async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
     cluster.disarm(&at, member.id, NOSPACE).await.unwrap();
     assert!(machines.takes("small") && !cluster.look(&at).await.is_full());
 
-    // By itself.
+    // Then let the agent recover automatically.
     machines.agents[0] = agent(&machine);
-    assert!((0..200).any(|_| !machines.takes(&large)), "it takes all");
-    let writes = async |this: &mut Machines| this.takes("by itself");
-    machines.until("it makes room", writes).await;
+    assert!((0..200).any(|_| !machines.takes(&large)), "etcd never reached its quota");
+    let writes = async |this: &mut Machines| this.takes("after automatic recovery");
+    machines.until("the agent frees database space", writes).await;
     assert!(told(&mut cluster.look(&at).await).db_bytes < QUOTA / 8);
 
-    // Of one that is gone: its machine's agent sees to it.
+    // The agent clears the alarm of a member that no longer exists.
     cluster.raise(own, MemberId(7)).await;
     let writes = async |this: &mut Machines| this.takes("more");
     machines.until("writes", writes).await;
 
-    // Nothing can be written, and who the members are is known all the same.
+    // With a CORRUPT alarm, writes fail but the members can still be listed.
     cluster.raised(own, member.id, AlarmType::Corrupt).await;
     assert!(cluster.is_alarmed(own).await);
     let etcd = cluster.look(&at).await;
@@ -111,14 +112,14 @@ async fn a_full_etcd_makes_room_and_a_differing_one_is_named() {
     assert!(!machines.takes("small") && cluster.ask(&at).await.members.seen().is_some());
     cluster.disarm(&at, member.id, "CORRUPT").await.unwrap();
     assert!(!cluster.is_alarmed(own).await);
-    // About all members: for a person to judge.
+    // An alarm that names no single member is left for an operator to evaluate.
     cluster.raised(own, NOBODY, AlarmType::Corrupt).await;
     assert_eq!(cluster.ask(&at).await.alarms_left, []);
     let etcd = cluster.look(&at).await;
     assert!(
         etcd.findings()[0]
             .cause
-            .contains("cannot tell whose is wrong")
+            .contains("cannot determine which member is wrong")
     );
     assert!(etcd.disarm_refused(NOBODY, "CORRUPT").is_some());
 }

@@ -1,4 +1,5 @@
-//! One machine with the real planner, ledger and etcd: what its agent looks at, and does.
+//! A test machine with the real planner, ledger and etcd. It observes and executes as the agent
+//! does.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -25,12 +26,14 @@ use crate::testing::etcdutl::restore;
 use crate::testing::{Process, Scratch};
 use crate::{NodeError, files};
 
-/// What an agent does beside its files.
+/// The etcd-related part of one machine's agent.
 pub(super) struct EtcdMachine {
     pub(super) name: String,
-    /// Its own, and the one before: a member listens there until it is started anew.
+    /// The current and the previous address. A member listens on the previous address until it
+    /// restarts.
     pub(super) addresses: Mutex<(IpAddr, Option<IpAddr>)>,
-    /// Where the cluster's API knows others; it has no part in this test.
+    /// The other machines' addresses. The Kubernetes API, which normally provides them, is not part
+    /// of this test.
     pub(super) others: Mutex<BTreeSet<IpAddr>>,
     pub(super) bundle: Bundle,
     pub(super) scratch: Scratch,
@@ -38,7 +41,7 @@ pub(super) struct EtcdMachine {
     pub(super) cluster: EtcdClient,
     pub(super) ports: Ports,
     pub(super) data: Data,
-    /// Its last verdict that was no action.
+    /// The last error, or the last verdict that was neither settled nor an action.
     pub(super) said: Mutex<String>,
 }
 
@@ -63,15 +66,15 @@ impl EtcdMachine {
         self.others.lock().unwrap().clone()
     }
 
-    /// Its document says so from now on; the last one is there as well for now.
+    /// Changes the configured address. The previous address remains assigned for now.
     pub(super) fn moves_to(&self, address: IpAddr) {
         let before = self.address();
         *self.addresses.lock().unwrap() = (address, Some(before));
-        // The stage of certificates is before etcd's.
+        // The certificates stage runs before the etcd stage.
         place(self.scratch.path(), &self.desired(), &self.bundle);
     }
 
-    /// The cluster's API tells where another is by now.
+    /// Simulates the Kubernetes API reporting another machine's new address.
     pub(super) fn hears_of(&self, address: IpAddr) {
         self.others.lock().unwrap().insert(address);
     }
@@ -124,7 +127,8 @@ impl EtcdMachine {
         at
     }
 
-    // As a node does: where its own member cannot say, others may know that it is none any more.
+    // Mirrors the agent: if the local member does not answer, the other members may report that it
+    // was removed.
     async fn asked(&self, desired: &Desired) -> MembersReport {
         let joined = self.ledger.membership().unwrap();
         let order = self.ledger.etcd_order().unwrap();
@@ -138,7 +142,7 @@ impl EtcdMachine {
         if asked.members.seen().is_some() || !own {
             return asked;
         }
-        // A node asks at its loopback address, which the machines of this test share.
+        // The agent queries its loopback address, but the machines of this test share that address.
         if let Some(former) = self.former() {
             let asked = self.cluster.ask(&[former].into()).await;
             if asked.members.seen().is_some() {
@@ -167,7 +171,7 @@ impl EtcdMachine {
         let etcd_order = self.ledger.etcd_order().unwrap();
         let open = etcd_order.as_ref().filter(|order| !order.done);
         let membership = self.ledger.membership().unwrap();
-        // Before the data, as a node does.
+        // Like the agent, query the members before checking for data.
         let asked = self.asked(desired).await;
         let mut observed = Observed::default();
         observed.etcd.data = if self.begun() {
@@ -195,7 +199,7 @@ impl EtcdMachine {
         observed
     }
 
-    /// One turn of its loop, the stages of etcd alone. Returns whether all was settled.
+    /// Runs one reconcile pass of the etcd stages. Returns whether all of them were settled.
     pub(super) async fn maintenance_lock(&self) -> bool {
         let desired = self.desired();
         let mut observed = self.observe(&desired).await;
@@ -205,7 +209,7 @@ impl EtcdMachine {
             Stage::Space,
             Stage::MaintenanceLock,
         ] {
-            // An API server that is well wherever etcd is.
+            // Mocks an API server that is healthy whenever etcd is.
             if stage == Stage::MaintenanceLock {
                 observed.kube.api_server = Probe::Seen(());
                 let files = desired.api_server.iter();
@@ -323,7 +327,7 @@ impl EtcdMachine {
             Action::SetEtcdAside { order } => self.data.set_aside(order, &self.ledger),
             Action::FinishEtcdOrder { order } => Ok(self.data.finish(order, &self.ledger)?),
             Action::KeepMembership { membership } => Ok(self.ledger.keep_membership(membership)?),
-            other => panic!("no business of etcd: {other}"),
+            other => panic!("not an etcd action: {other}"),
         }
     }
 

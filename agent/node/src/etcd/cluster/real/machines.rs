@@ -1,5 +1,5 @@
-//! Three machines with the real planner, ledger and etcd. Only kubelet is played: what has a manifest
-//! is started, and started again.
+//! Three machines with the real planner, ledger and etcd. Only kubelet is mocked: it starts and
+//! restarts etcd on each machine that has a manifest.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,10 +20,10 @@ use crate::testing::{Process, Scratch, kubernetes_version};
 
 pub(super) use super::machine::EtcdMachine;
 
-/// For all members to be there on a busy machine.
+/// How long all members may take to join on a busy test host.
 pub(super) const TOGETHER: Duration = Duration::from_secs(180);
 
-/// Another address for one of them.
+/// Returns a second address for the machine with this index.
 pub(super) fn elsewhere(index: u8) -> IpAddr {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 90 + index, high, low).into()
@@ -47,9 +47,9 @@ pub(super) struct Machines {
     pub(super) machines: Vec<Arc<EtcdMachine>>,
     pub(super) agents: Vec<JoinHandle<()>>,
     pub(super) etcds: Vec<Option<Process>>,
-    /// The manifests that these were started by.
+    /// The manifest from which each etcd process was started.
     by: Vec<String>,
-    /// Switched off.
+    /// Which machines are powered off.
     pub(super) lost: [bool; 3],
 }
 
@@ -58,7 +58,7 @@ impl Machines {
         Self::with("")
     }
 
-    /// With these lines more about their cluster.
+    /// Creates the machines with extra lines in the `cluster` section of their config.
     pub(super) fn with(more: &str) -> Self {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let address = |index: u8| IpAddr::from(Ipv4Addr::new(127, 80 + index, high, low));
@@ -114,7 +114,7 @@ impl Machines {
         }
     }
 
-    /// What kubelet does.
+    /// Starts, stops and restarts the etcd processes as kubelet would.
     pub(super) fn tick(&mut self) {
         for (index, (machine, etcd)) in self.machines.iter().zip(&mut self.etcds).enumerate() {
             if self.lost[index] {
@@ -141,7 +141,7 @@ impl Machines {
         self.agents[index] = agent(&self.machines[index]);
     }
 
-    /// Power goes.
+    /// Cuts the machine's power.
     pub(super) async fn lose(&mut self, index: usize) {
         self.agents[index].abort();
         let _ = (&mut self.agents[index]).await;
@@ -149,7 +149,7 @@ impl Machines {
         self.lost[index] = true;
     }
 
-    /// Power comes; manifests do not last over it.
+    /// Powers the machine on. Its manifest does not survive the power cut.
     pub(super) fn find(&mut self, index: usize) {
         let _ = std::fs::remove_file(self.machines[index].manifest());
         self.lost[index] = false;
@@ -163,17 +163,18 @@ impl Machines {
             self.tick();
             assert!(
                 begun.elapsed() < TOGETHER,
-                "{what}: not within {} s",
+                "{what}: timed out after {} s",
                 TOGETHER.as_secs()
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Stock etcdctl at one of them.
+    /// Runs the upstream `etcdctl` against the machine with index `at`.
     pub(super) fn etcdctl(&self, at: usize, arguments: &[&str]) -> String {
         let machine = &self.machines[at];
-        // It would try for 5 s where nobody listens, and the agents are tasks of the thread that waits for it.
+        // etcdctl retries for 5 s if nothing listens. That would block the agents, which are tasks
+        // on the waiting thread.
         if std::net::TcpStream::connect((machine.address(), 2379)).is_err() {
             return String::new();
         }
@@ -191,7 +192,7 @@ impl Machines {
         String::from_utf8_lossy(&ran.stdout).into_owned()
     }
 
-    /// Name, id and whether a learner, of all who have started.
+    /// Returns the name, ID and learner flag of every started member.
     pub(super) fn listed(&self, at: usize) -> Vec<(String, String, bool)> {
         let text = self.etcdctl(at, &["member", "list"]);
         let rows = text
@@ -203,7 +204,7 @@ impl Machines {
             .collect()
     }
 
-    /// Where the members are listed.
+    /// Returns the peer URLs of all members.
     pub(super) fn urls(&self, at: usize) -> BTreeSet<String> {
         let text = self.etcdctl(at, &["member", "list"]);
         let urls = text.lines().filter_map(|line| line.split(", ").nth(3));

@@ -1,4 +1,5 @@
-//! What is asked of etcd's cluster, ended at every step: the rows of docs/crash-matrix.md.
+//! Interrupts each request to the etcd cluster at every step. These tests cover the etcd rows of
+//! `docs/crash-matrix.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::durable::steps;
 use crate::ledger::OrderState;
 use crate::testing::within;
 
-/// Seconds after all that is done here.
+/// A timestamp, in seconds, later than every other event in this test.
 const LATER: i64 = 1000;
 
 impl EtcdMachine {
@@ -25,7 +26,7 @@ impl EtcdMachine {
         let desired = self.desired();
         let observed = self.observe(&desired).await;
         match verdict(Stage::Etcd, &desired, &observed, 0).unwrap() {
-            // A turn that is made to last is only the way to what follows.
+            // Skips lock renewals, which only precede the action under test.
             Verdict::Act { actions } => actions.into_iter().find(|action| {
                 !matches!(action, Action::AcquireLock { maintenance_lock, over } if renews(maintenance_lock, over.as_ref()))
             }),
@@ -33,7 +34,7 @@ impl EtcdMachine {
         }
     }
 
-    /// What it would do about other members if the virtual IP were here.
+    /// Returns the membership action that this machine would plan if it held the virtual IP.
     pub(super) async fn with_the_address(&self) -> Option<Action> {
         let desired = self.desired();
         let mut observed = self.observe(&desired).await;
@@ -44,17 +45,17 @@ impl EtcdMachine {
         }
     }
 
-    /// What it would do about alarms of who is gone.
+    /// Returns the planned action that clears the alarm of a removed member, if there is one.
     async fn about_alarms(&self) -> Option<Action> {
         let next = self.with_the_address().await;
         next.filter(|action| kind(action) == "DisarmAlarm")
     }
 
-    /// What the end of its turn asks for, where its API server is well.
+    /// Returns the action of the maintenance lock stage, assuming a healthy API server.
     async fn after_its_lock(&self) -> Option<Action> {
         let mut desired = self.desired();
         let mut observed = self.observe(&desired).await;
-        // Here is none.
+        // This test runs no API server.
         desired.api_server = None;
         observed.kube.api_server = Probe::Seen(());
         match verdict(Stage::MaintenanceLock, &desired, &observed, LATER).unwrap() {
@@ -68,13 +69,13 @@ impl EtcdMachine {
         done.unwrap_or_else(|e| panic!("{action}: {e}"));
     }
 
-    /// Acts until this is next.
+    /// Executes planned actions until an action of this kind is next.
     async fn until_next(&self, name: &str) -> Action {
         let mut failed = Vec::new();
         for _ in 0..10 {
             match self.next().await {
                 Some(action) if kind(&action) == name => return action,
-                // As the loop does: what did not answer in time is looked at again.
+                // Like the agent's loop, plans again after a request fails or times out.
                 Some(action) => {
                     let done = self.execute(&self.desired(), &action).await;
                     failed.extend(done.err().map(|e| format!("{action}: {e}")));
@@ -83,35 +84,36 @@ impl EtcdMachine {
             }
         }
         let next = self.next().await;
-        panic!("{name} is not planned, {next:?} is; failed: {failed:?}");
+        panic!("expected {name} to be planned, but got {next:?}; failed actions: {failed:?}");
     }
 
-    /// As what it is listed, and whether with a vote.
+    /// Returns the member IDs under which `other` lists this machine, and whether each is a voter.
     async fn seen_by(&self, other: &Self) -> Vec<(machine_plan::membership::MemberId, bool)> {
         let at = [other.address()].into();
         let url = self.desired().etcd.peer_url;
         let listed = async {
             loop {
-                // A cluster that has just changed may have no leader for a moment.
+                // After a membership change, the cluster may briefly have no leader.
                 if let Probe::Seen(members) = other.cluster.members(&at).await {
                     break members;
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        let members = within(TOGETHER, "who is a member", listed).await;
+        let members = within(TOGETHER, "the member list", listed).await;
         let here = members.iter().filter(|m| m.peer_urls.contains(&url));
         here.map(|m| (m.id, !m.learner)).collect()
     }
 
-    /// It is a member, it remembers as which, and etcd is about to be told.
+    /// Checks that this machine is a learner, has stored its member ID, and is about to write
+    /// etcd's manifest.
     async fn has_joined(&self, other: &Self) {
         self.until_next("WriteFile").await;
         let kept = self.ledger.membership().unwrap().unwrap();
         assert_eq!(self.seen_by(other).await, [(kept.id, false)]);
     }
 
-    /// As before it has joined.
+    /// Resets this machine to its state before joining, and returns the join action.
     async fn is_out(&self, other: &Self) -> Action {
         for (id, _) in self.seen_by(other).await {
             let at = [other.address()].into();
@@ -137,7 +139,7 @@ async fn what_is_asked_of_the_cluster_ends_at_any_step() {
         let order = one.ledger.bootstrap_order().unwrap().unwrap();
         order.state == OrderState::Done && one.ledger.membership().unwrap().is_some()
     };
-    machines.until("a cluster of one", founded).await;
+    machines.until("a single-member cluster", founded).await;
     machines.agents[0].abort();
 
     defragment(&one).await;
@@ -153,7 +155,7 @@ async fn what_is_asked_of_the_cluster_ends_at_any_step() {
 async fn join(one: &EtcdMachine, two: &EtcdMachine) {
     let folder = two.scratch.path().join("ledger");
     let roots = [folder.as_path()];
-    // Before: again the same.
+    // Killed before the action: the same action is planned again.
     let action = two.is_out(one).await;
     assert_eq!(two.next().await, Some(action.clone()));
     two.ledger.keep_control_planes(&[]).unwrap();
@@ -162,11 +164,12 @@ async fn join(one: &EtcdMachine, two: &EtcdMachine) {
     two.act(&action).await;
     let all = steps::recorded();
     two.has_joined(one).await;
-    // Killed after the cluster has added it, at each step of remembering it, and after the last.
+    // Killed after etcd has added the member: at each step of storing the membership, and after the
+    // last step.
     let mut ways = BTreeSet::new();
     for count in 0..=all.len() {
         let action = two.is_out(one).await;
-        // As each look asks after a write that failed: there is room again.
+        // After a failed write, each reconcile pass checks whether the ledger is writable again.
         assert_eq!(two.ledger.unwritable(), None);
         steps::record(count);
         let done = two.execute(&two.desired(), &action).await;
@@ -175,7 +178,8 @@ async fn join(one: &EtcdMachine, two: &EtcdMachine) {
         two.has_joined(one).await;
         ways.extend(disk::cut(&before, &taken));
     }
-    // The power goes: in the ledger is all that may be then, in the cluster what it was asked.
+    // Power cut: the ledger is in any state that the cut could leave, and etcd has already added
+    // the member.
     for left in ways {
         let action = two.is_out(one).await;
         two.act(&action).await;
@@ -186,7 +190,7 @@ async fn join(one: &EtcdMachine, two: &EtcdMachine) {
 }
 
 async fn remove(one: &EtcdMachine, two: &EtcdMachine) {
-    // It was added, and does not remember it.
+    // The member was added, but its machine has not stored the membership.
     let action = two.is_out(one).await;
     two.act(&action).await;
     two.ledger.forget_membership().unwrap();
@@ -212,9 +216,9 @@ async fn promote(machines: &mut Machines, one: &EtcdMachine, two: &EtcdMachine) 
     let action = two.next().await.unwrap();
     assert_eq!(two.next().await, Some(action.clone()));
     let kept = two.ledger.membership().unwrap().unwrap();
-    // The cluster may say for a moment that it is not ready for it.
+    // etcd may briefly report that the learner is not ready for promotion.
     let promoted = async |_: &mut Machines| two.execute(&two.desired(), &action).await.is_ok();
-    machines.until("it is promoted", promoted).await;
+    machines.until("the learner is promoted", promoted).await;
     for _ in 0..2 {
         assert_eq!(two.seen_by(one).await, [(kept.id, true)]);
         assert_eq!(two.next().await.as_ref().map(kind), Some("KeepMembership"));
@@ -226,7 +230,7 @@ async fn promote(machines: &mut Machines, one: &EtcdMachine, two: &EtcdMachine) 
 }
 
 async fn maintenance_lock(one: &EtcdMachine, two: &EtcdMachine) {
-    // Another document is in force on both.
+    // Changes both manifests, so that both machines need a restart.
     let manifests = [one, two].map(|machine| machine.manifest());
     let right = manifests
         .each_ref()
@@ -241,13 +245,14 @@ async fn maintenance_lock(one: &EtcdMachine, two: &EtcdMachine) {
     for _ in 0..2 {
         two.act(&action).await;
         assert_eq!(two.next().await.as_ref().map(kind), Some("WriteFile"));
-        // Decided before, and too late.
+        // This request was planned before the other machine acquired the lock, and arrives too
+        // late.
         one.act(&late).await;
-        assert_eq!(one.next().await, None, "it waits for its turn");
+        assert_eq!(one.next().await, None, "cp1 must wait for the maintenance lock");
         assert_eq!(
             two.after_its_lock().await,
             None,
-            "it is not as it should be"
+            "cp2 must keep the lock while its manifest is outdated"
         );
     }
     proven("AcquireLock", [true, false, true, false, false, false]);
@@ -255,14 +260,14 @@ async fn maintenance_lock(one: &EtcdMachine, two: &EtcdMachine) {
     for (path, right) in manifests.iter().zip(&right) {
         crate::durable::replace(path.as_ref(), right, 0o600).unwrap();
     }
-    assert_eq!(one.after_its_lock().await, None, "it is another's");
+    assert_eq!(one.after_its_lock().await, None, "cp1 must not release a lock that cp2 holds");
     let action = two.after_its_lock().await.unwrap();
     assert_eq!(kind(&action), "ReleaseLock");
     assert_eq!(two.after_its_lock().await, Some(action.clone()));
     for _ in 0..2 {
         two.act(&action).await;
         assert_eq!(two.after_its_lock().await, None);
-        // One that is given back late takes nothing that was taken since.
+        // A repeated release does not remove a lock that another machine has acquired since.
         one.act(&late).await;
         assert_eq!(kind(&one.after_its_lock().await.unwrap()), "ReleaseLock");
     }
@@ -287,7 +292,7 @@ async fn alarm(one: &EtcdMachine) {
 }
 
 async fn defragment(one: &EtcdMachine) {
-    // As if it had no room for what it has.
+    // Plans as if the database had reached its quota.
     let next = async || {
         let desired = one.desired();
         let mut observed = one.observe(&desired).await;
@@ -311,7 +316,7 @@ async fn defragment(one: &EtcdMachine) {
         assert!(one.cluster.members(&at).await.seen().is_some());
     }
     proven("DefragmentEtcd", [true, false, true, false, false, false]);
-    // There is room, and it says so by itself.
+    // With the real quota there is free space, so the agent clears the alarm automatically.
     let desired = one.desired();
     let observed = one.observe(&desired).await;
     let Verdict::Act { actions } = verdict(Stage::Space, &desired, &observed, 0).unwrap() else {
@@ -329,9 +334,10 @@ async fn update(machines: &mut Machines, one: &EtcdMachine, two: &EtcdMachine) {
     assert_eq!(two.next().await, Some(action.clone()));
     assert_eq!(two.seen_by(one).await, []);
     for _ in 0..2 {
-        // The one of two that is listed where it does not listen yet has to be heard all the same.
+        // In a two-member cluster, the update must succeed even though the member does not listen
+        // on its new address yet.
         let told = async |_: &mut Machines| two.execute(&two.desired(), &action).await.is_ok();
-        machines.until("the other is told", told).await;
+        machines.until("the other member accepts the new peer URL", told).await;
         assert_eq!(two.seen_by(one).await, [(kept.id, true)]);
         assert_eq!(two.next().await.as_ref().map(kind), Some("WriteFile"));
     }
@@ -342,7 +348,7 @@ async fn update(machines: &mut Machines, one: &EtcdMachine, two: &EtcdMachine) {
     let serves = async |_: &mut Machines| {
         two.cluster.members(&at).await.seen().is_some() && two.next().await.is_none()
     };
-    machines.until("it serves at its new address", serves).await;
+    machines.until("the member serves at its new address", serves).await;
 }
 
 async fn leave(machines: &mut Machines, one: &EtcdMachine, two: &std::sync::Arc<EtcdMachine>) {
@@ -354,26 +360,27 @@ async fn leave(machines: &mut Machines, one: &EtcdMachine, two: &std::sync::Arc<
     let Action::LeaveEtcd { id, name } = &action else {
         panic!("{action}")
     };
-    // As a node does, which asks others too, for it is no member any more in the middle of it.
+    // Like the agent, also use the other members' addresses, because this machine stops being a
+    // member midway.
     let at = BTreeSet::from([one.address(), two.address()]);
     for round in 0..2 {
         let url = two.desired().etcd.peer_url;
         let _ = two.cluster.forfeit(two.address(), &url, true).await;
         if round == 0 {
-            // Its leadership is handed over, and nothing more.
+            // The agent is killed after the leadership transfer and before the removal.
             let again = async |_: &mut Machines| two.next().await.as_ref() == Some(&action);
-            machines.until("it is planned again", again).await;
+            machines.until("LeaveEtcd is planned again", again).await;
         }
         let left = async |_: &mut Machines| {
             let asked = two.cluster.remove(&at, *id, name).await;
             asked.is_ok()
         };
-        machines.until("it is taken out", left).await;
+        machines.until("the member is removed", left).await;
         assert_eq!(two.seen_by(one).await, []);
         assert_ne!(two.next().await.as_ref().map(kind), Some("LeaveEtcd"));
     }
     machines.agents[1] = agent(two);
     let done = async |_: &mut Machines| two.ledger.etcd_order().unwrap().unwrap().done;
-    machines.until("its data is aside", done).await;
+    machines.until("the member's data is set aside", done).await;
     proven("LeaveEtcd", [true, true, true, false, false, false]);
 }

@@ -1,5 +1,6 @@
-//! Two of three members are lost for good: a cluster is made again of what one has, and of a snapshot,
-//! while the agent is killed; the others come back and join anew. Then one leaves, and joins again.
+//! Tests disaster recovery after two of three etcd members are lost permanently. The cluster is
+//! recovered from one member's data and from a snapshot while the agent is killed, and the other
+//! machines return and rejoin. One member also leaves and rejoins.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +42,7 @@ impl Machines {
         parts.collect::<Vec<_>>().await.concat()
     }
 
-    /// Whether a machine's last word has these.
+    /// Returns whether the machine's last status contains `text`.
     fn says(&self, at: usize, words: &str) -> bool {
         self.machines[at].said.lock().unwrap().contains(words)
     }
@@ -56,7 +57,8 @@ impl Machines {
         order.is_some_and(|order| order.done)
     }
 
-    /// Until the first is a cluster of its own, its agent killed on the way.
+    /// Recovers the first machine as a single-member cluster, killing its agent at random on the
+    /// way.
     async fn recovered(&mut self, source: RecoverySource) {
         self.order(0, EtcdVerb::Recover(source));
         let (mut random, mut left) = (rand::rng(), 25);
@@ -67,7 +69,7 @@ impl Machines {
             }
             this.is_done(0) && this.listed(0).len() == 1
         };
-        self.until("one member of a new cluster", alone).await;
+        self.until("a new single-member cluster", alone).await;
     }
 
     async fn survey(&self, at: usize) -> Survey {
@@ -105,32 +107,33 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
         whole
             .refused(&RecoverySource::Data)
             .unwrap()
-            .contains("etcd has its quorum: of 3 voters 3")
+            .contains("etcd has a quorum and needs no recovery: 3 of 3 voters")
     );
 
-    // The order was there before the power went; the others have come back before this machine.
+    // The recovery was requested before a power cut, and the other members came back before this
+    // machine.
     machines.order(0, EtcdVerb::Recover(RecoverySource::Data));
     let refused = async |this: &mut Machines| {
         this.says(
             0,
-            "answers again, and this machine would make a second cluster",
+            "is responding again, so recovery would create a second cluster",
         )
     };
     machines
-        .until("an order that is not carried out", refused)
+        .until("the recovery is refused", refused)
         .await;
     assert!(machines.has(1, "after") && machines.listed(1).len() == 3);
     machines.machines[0].ledger.forget_etcd_order().unwrap();
     machines.until_three_voters().await;
     let last = machines.revision(0).max(last);
 
-    // For good, as far as anybody knows.
+    // From here on the members appear to be lost permanently.
     machines.lose(1).await;
     let two = machines.survey(0).await;
     assert!(
         two.refused(&RecoverySource::Data)
             .unwrap()
-            .contains("of 3 voters 2 answer")
+            .contains("2 of 3 voters respond")
     );
     machines.lose(2).await;
     let alone = machines.survey(0).await;
@@ -141,7 +144,8 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
         alone.etcd
     );
     assert_eq!(alone.etcd.members.len(), 3);
-    // Who serves without a quorum is somebody all the same, to who would begin a cluster.
+    // A member without a quorum still counts as an existing cluster for a machine that wants to
+    // bootstrap.
     let (own, others) = {
         let machine = &machines.machines[0];
         ([machine.address()].into(), machine.others())
@@ -152,16 +156,16 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
     assert_eq!(cluster.begun(&others).await, None);
     let said = format!("{:?}", alone.etcd.findings());
     assert!(
-        said.contains("of 3 voters 1 answer, and 2 are needed"),
+        said.contains("1 of 3 voters respond, and a quorum needs 2"),
         "{said}"
     );
 
     machines.recovered(RecoverySource::Data).await;
     assert!(machines.has(0, "before") && machines.has(0, "after"));
-    assert!(machines.revision(0) >= last, "watchers are not sent back");
+    assert!(machines.revision(0) >= last, "the revision must not go backwards for watchers");
     machines.put(0, "mistaken");
 
-    // That was a mistake: back to what the recovery has set aside.
+    // Undoes the recovery by restoring the data that it set aside.
     let order = machines.machines[0]
         .ledger
         .etcd_order()
@@ -178,7 +182,7 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
     assert!(machines.has(0, "after") && !machines.has(0, "mistaken"));
     machines.put(0, "new");
 
-    // Together they are the old cluster's quorum.
+    // Together, the two returning members form a quorum of the old cluster.
     for index in [1, 2] {
         machines.find(index);
     }
@@ -187,10 +191,10 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
             .iter()
             .all(|index| this.says(*index, "etcd leave --discard"))
     };
-    machines.until("who is left behind says so", told).await;
+    machines.until("both old members report that they must discard their data", told).await;
     machines.order(1, EtcdVerb::Discard);
     let joined = async |this: &mut Machines| this.voters(0) == 2;
-    machines.until("the second joins anew", joined).await;
+    machines.until("the second machine rejoins", joined).await;
     machines.order(2, EtcdVerb::Discard);
     machines.until_three_voters().await;
     for index in 0..3 {
@@ -199,7 +203,7 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
 
     leaves_and_joins(&mut machines).await;
 
-    // Nothing is left but a file, and one disk of before.
+    // Only a snapshot file and one disk with old data are left.
     for index in 0..3 {
         machines.lose(index).await;
     }
@@ -213,14 +217,14 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
         .recovered(RecoverySource::Snapshot { sha256 })
         .await;
     assert!(machines.has(0, "before") && !machines.has(0, "after"));
-    assert!(!file.exists(), "it holds every Secret");
+    assert!(!file.exists(), "the snapshot must be deleted because it contains every Secret");
     assert!(machines.revision(0) > last + 1_000_000);
     machines.find(1);
     machines.find(2);
     let one =
         async |this: &mut Machines| this.says(1, "etcd leave --discard") && this.voters(0) == 2;
     machines
-        .until("the empty one joins, the other says what it is", one)
+        .until("the wiped machine joins and the other reports its stale data", one)
         .await;
     machines.order(1, EtcdVerb::Discard);
     machines.until_three_voters().await;
@@ -239,11 +243,11 @@ async fn a_lost_quorum_is_recovered_from_data_and_from_a_snapshot() {
 async fn leaves_and_joins(machines: &mut Machines) {
     machines.order(2, EtcdVerb::Leave);
     let out = async |this: &mut Machines| {
-        this.voters(0) == 2 && this.is_done(2) && this.says(2, "left etcd by order")
+        this.voters(0) == 2 && this.is_done(2) && this.says(2, "left etcd at an operator's request")
     };
-    machines.until("the third is out", out).await;
+    machines.until("the third member has left", out).await;
     let data = machines.machines[2].path("/var/lib/etcd/member");
-    assert!(!std::path::Path::new(&data).exists(), "its data is aside");
+    assert!(!std::path::Path::new(&data).exists(), "the member's data must be set aside");
     machines.machines[2].ledger.forget_etcd_order().unwrap();
     machines.until_three_voters().await;
 }

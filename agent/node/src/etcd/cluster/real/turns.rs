@@ -1,4 +1,5 @@
-//! The turn in a real etcd: taken by one, kept, given back by whom it is, taken over from who is gone.
+//! Tests the maintenance lock in a real etcd: acquiring, renewing, releasing, and taking it over
+//! from a removed member.
 
 use machine_plan::maintenance_lock::{LockSeen, MaintenanceLock, Purpose, Stand, stand};
 use machine_plan::membership::MemberId;
@@ -27,8 +28,9 @@ async fn a_turn_is_one_machines_until_it_gives_it_back_or_is_gone() {
     }
     machines.machines[0].ledger.order_bootstrap("test").unwrap();
     let founded = async |this: &mut Machines| this.voters(0) == 1;
-    machines.until("a cluster of one", founded).await;
-    // Alone it takes none, and gives none back that others play here.
+    machines.until("a single-member cluster", founded).await;
+    // Stops the agent: a sole member needs no lock, and the agent must not release the locks that
+    // this test writes for other machines.
     machines.agents[0].abort();
     let machine = machines.machines[0].clone();
     let (cluster, at) = (&machine.cluster, [machine.address()].into());
@@ -43,7 +45,8 @@ async fn a_turn_is_one_machines_until_it_gives_it_back_or_is_gone() {
     let seen = async || -> LockSeen { asked().await.1.seen().unwrap().clone() };
     assert_eq!(asked().await.1, Probe::Absent);
 
-    // Two at the same moment, each from the same look: one of them, and it knows.
+    // Two machines try at the same time from the same observation. Exactly one succeeds, and each
+    // learns its result.
     let (one, other) = (maintenance_lock(1, 10), maintenance_lock(2, 10));
     let taken = tokio::join!(
         cluster.try_lock(&at, &one, None),
@@ -53,13 +56,14 @@ async fn a_turn_is_one_machines_until_it_gives_it_back_or_is_gone() {
     assert_ne!(taken.0, taken.1);
     let (one, other) = if taken.0 { (one, other) } else { (other, one) };
     assert_eq!(seen().await.maintenance_lock, one);
-    // Once more by an agent that was killed before it heard of it; the other only looks again.
+    // An agent that was killed before it got the response can repeat the request. For the other
+    // machine, losing is not an error.
     assert!(cluster.try_lock(&at, &one, None).await.unwrap());
     cluster.acquire_lock(&at, &other, None).await.unwrap();
     let first = seen().await;
     assert_eq!(first.maintenance_lock, one);
 
-    // Kept from now on; a request from before takes nothing away.
+    // After a renewal, a release that is based on an earlier observation has no effect.
     let kept = MaintenanceLock {
         since: 20,
         ..one.clone()
@@ -79,14 +83,15 @@ async fn a_turn_is_one_machines_until_it_gives_it_back_or_is_gone() {
     let why = why.unwrap_err().to_string();
     assert_eq!(
         why,
-        "cannot take the maintenance lock: it is not this machine's any more"
+        "cannot take the maintenance lock: this machine no longer holds the lock"
     );
     for _ in 0..2 {
         cluster.release_lock(&at, &second).await.unwrap();
         assert_eq!(asked().await.1, Probe::Absent);
     }
 
-    // Of who is no member: anybody's, but only as it was seen.
+    // Any member may take over the lock of a removed member, but only if the lock is unchanged
+    // since it was observed.
     cluster.acquire_lock(&at, &one, None).await.unwrap();
     let (members, left) = asked().await;
     let own = members[0].id;
@@ -104,11 +109,11 @@ async fn a_turn_is_one_machines_until_it_gives_it_back_or_is_gone() {
         Stand::Ours(&seen().await)
     );
 
-    // What a newer agent left is not taken for nothing.
+    // A lock record from a newer agent is reported as unreadable, not as absent.
     machines.etcdctl(0, &["put", "/machined/v1/turn", r#"{"version":2}"#]);
     let (_, maintenance_lock) = asked().await;
     assert!(
-        matches!(&maintenance_lock, Probe::Unreadable(why) if why.contains("its version is 2")),
+        matches!(&maintenance_lock, Probe::Unreadable(why) if why.contains("has format version 2")),
         "{maintenance_lock:?}"
     );
 }

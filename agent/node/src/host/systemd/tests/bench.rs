@@ -1,4 +1,4 @@
-//! A manager to try the adapter on.
+//! A test fixture that connects the systemd adapter to a mock manager or to a real systemd.
 
 use std::time::Duration;
 
@@ -6,26 +6,26 @@ use super::double::Double;
 use super::private::Private;
 use crate::host::systemd::Systemd;
 
-/// What a unit does.
+/// How a test unit behaves when it is started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Behaviour {
     /// Runs until it is stopped.
     Works,
-    /// Ends with a failure as soon as it is started.
+    /// Fails as soon as it is started.
     Fails,
-    /// The same, and is started again after a while.
+    /// Fails as soon as it is started, and is restarted after a delay.
     FailsAgain,
-    /// Does what it can and stays active; its exit status says that this was not all.
+    /// Stays active, but its exit status reports that only part of its work succeeded.
     DoesPart,
-    /// Would run, but needs another unit.
+    /// Would run, but requires another unit.
     Needs(&'static str),
-    /// Is being started for longer than its unit allows a job to run.
+    /// Takes longer to start than the unit's job timeout allows.
     IsGivenUp,
-    /// Is being started for ever.
+    /// Stays in the activating state forever.
     NeverStarts,
 }
 
-/// The adapter, and a hand on what it talks to.
+/// The systemd adapter, together with a handle that controls the manager behind it.
 pub(crate) struct Bench {
     pub(crate) systemd: Systemd,
     manager: TestedManager,
@@ -53,25 +53,25 @@ impl Bench {
         }
     }
 
-    /// The script, for what only a script can do.
+    /// Returns the mock manager. Panics if the manager is a real systemd.
     pub(super) fn script(&self) -> &Double {
         match &self.manager {
             TestedManager::Scripted(double) => double,
-            TestedManager::Real(_) => panic!("this is systemd itself"),
+            TestedManager::Real(_) => panic!("this bench runs a real systemd, not the mock"),
         }
     }
 
-    /// What starting a unit does beside; only a script can have it done.
+    /// Sets a hook that runs whenever a unit is started. Only the mock supports this.
     pub(crate) fn on_start(&self, what: fn(&str)) {
         self.script().on_start(what);
     }
 
-    /// Units that were started and what logind was asked, since this was last called.
+    /// Returns the units that were started and the logind requests since the last call.
     pub(crate) fn asked(&self) -> Vec<String> {
         self.script().asked()
     }
 
-    /// Puts unit files in place. The manager has not read them again.
+    /// Writes unit files without reloading the manager.
     pub(crate) fn write(&self, units: &[(&'static str, Behaviour)]) {
         for (name, behaviour) in units {
             match &self.manager {
@@ -81,15 +81,15 @@ impl Bench {
         }
     }
 
-    /// Puts a unit's file in place as it is; only systemd itself can read it.
+    /// Writes a unit file verbatim. Only a real systemd supports this.
     pub(crate) fn put(&self, name: &str, text: &str) {
         match &self.manager {
-            TestedManager::Scripted(_) => panic!("a script reads no unit files"),
+            TestedManager::Scripted(_) => panic!("the mock manager cannot read unit files"),
             TestedManager::Real(private) => private.put(name, text),
         }
     }
 
-    /// Ends what a unit runs, without a job.
+    /// Kills the unit's processes without a systemd job.
     pub(crate) async fn crash(&self, unit: &str) {
         match &self.manager {
             TestedManager::Scripted(double) => double.crash(unit).await,
@@ -97,7 +97,7 @@ impl Bench {
         }
     }
 
-    /// The manager is gone from one moment to the next.
+    /// Kills the manager abruptly.
     pub(super) async fn die(&mut self) {
         match &mut self.manager {
             TestedManager::Scripted(double) => double.die().await,

@@ -1,4 +1,4 @@
-//! A manager that does as it is told, at the other end of a socket pair.
+//! A scripted mock of systemd and logind that serves D-Bus over a socket pair.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,7 +21,7 @@ struct Script {
     early: bool,
     down: bool,
     on_start: Option<fn(&str)>,
-    /// Units that were started, and what logind was asked.
+    /// The units that were started and the requests that logind received.
     asked: Vec<String>,
 }
 
@@ -47,8 +47,8 @@ struct Unit {
 }
 
 impl Script {
-    /// As systemd: what runs, or has failed, stays as it was read until a
-    /// reload; what rests is forgotten and read again.
+    /// Loads a unit as systemd does: an active or failed unit keeps its definition until a reload,
+    /// and an inactive unit is unloaded and read again.
     fn load(&mut self, name: &str) -> Option<&mut Unit> {
         self.loaded.retain(|_, unit| unit.active != "inactive");
         if !self.loaded.contains_key(name) {
@@ -81,7 +81,7 @@ impl Script {
         }]
     }
 
-    /// Runs a unit's job: every job that ends with it, in order.
+    /// Runs a unit's start job and returns every job that finishes with it, in order.
     fn run(&mut self, name: &str, job: (u32, OwnedObjectPath)) -> Vec<EndedJob> {
         self.asked.push(name.to_owned());
         if let Some(what) = self.on_start {
@@ -125,14 +125,14 @@ struct EndedJob {
 
 type SharedScript = Arc<Mutex<Script>>;
 
-/// The hand on the script.
+/// The test's handle to the mock manager.
 pub(super) struct Double {
     script: SharedScript,
     server: Option<Connection>,
 }
 
 impl Double {
-    /// A manager, and a client's connection to it.
+    /// Starts a mock manager and returns it with a client connection.
     pub(super) async fn start() -> (Self, Connection) {
         let script = SharedScript::default();
         let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
@@ -157,7 +157,7 @@ impl Double {
         self.lock().early = true;
     }
 
-    /// As if the machine were told to reboot.
+    /// Makes the manager report that the system is shutting down.
     pub(super) fn go_down(&self) {
         self.lock().down = true;
     }
@@ -192,7 +192,7 @@ impl Double {
     }
 }
 
-/// A unit's name as the last part of its object's path.
+/// Escapes a unit name as the last segment of its D-Bus object path.
 pub(super) fn label(name: &str) -> String {
     let byte = |(index, byte): (usize, u8)| match byte {
         b'a'..=b'z' | b'A'..=b'Z' => char::from(byte).to_string(),
@@ -227,8 +227,8 @@ async fn tell(connection: Connection, ended: Vec<EndedJob>) {
     }
 }
 
-/// As `ListUnitsByNames` gives them: name, description, load, active and sub state, what it follows, its
-/// object, and its job's number, type and object.
+/// A row of `ListUnitsByNames`: name, description, load state, active state, sub-state, followed
+/// unit, object path, and the job's ID, type and object path.
 type UnitRow = (
     String,
     String,
@@ -269,7 +269,7 @@ impl ManagerDouble {
             }
             let job = script.job();
             let ended = run(&mut script, name, job.clone());
-            // Without a subscription nobody is told anything.
+            // Like systemd, send signals only after a client has subscribed.
             let ended = if script.subscribed { ended } else { Vec::new() };
             (job, ended, script.early)
         };
@@ -406,12 +406,12 @@ impl ManagerDouble {
     async fn reloading(emitter: &SignalEmitter<'_>, active: bool) -> zbus::Result<()>;
 }
 
-/// A unit's object.
+/// A unit's D-Bus object.
 struct UnitView(SharedScript, String);
 
 impl UnitView {
     fn read<T>(&self, part: impl Fn(&Unit) -> T) -> Option<T> {
-        // Whoever asks has it read again, should it have been forgotten meanwhile.
+        // Like systemd, load the unit again on access if it was unloaded meanwhile.
         self.0.lock().unwrap().load(&self.1).map(|unit| part(unit))
     }
 }
@@ -434,7 +434,7 @@ impl UnitView {
     }
 }
 
-/// The same object as a service.
+/// The `Service` interface of a unit's D-Bus object.
 struct ServiceDouble(UnitView);
 
 #[interface(name = "org.freedesktop.systemd1.Service")]

@@ -1,6 +1,5 @@
-//! systemd itself, as a user manager of its own: in its own mount namespace and
-//! its own control group, without the host's units, and with a bus of its own.
-//! Needs root.
+//! Runs a real systemd as a private user manager, with its own mount namespace, cgroup and D-Bus,
+//! and without the host's units. Needs root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,8 +16,8 @@ use crate::testing::{Process, Scratch, within};
 const SYSTEMD: &str = "/lib/systemd/systemd";
 const BUS: &str = "/usr/bin/dbus-daemon";
 
-/// A bus that systemd starts and then serves its objects on, as on a node.
-/// Without a bus it would name itself as a sender in a way that zbus refuses.
+/// Units for a bus that systemd starts and then serves its objects on, as on a node. Without a bus,
+/// systemd uses a sender name that zbus rejects.
 const UNITS: [(&str, &str); 3] = [
     ("first.target", "[Unit]\nWants=dbus.service\n"),
     (
@@ -32,9 +31,9 @@ const UNITS: [(&str, &str); 3] = [
     ),
 ];
 
-// systemd only runs where systemd runs, which it takes from a folder in /run.
-// A process namespace of its own would be neater, but across one a socket does
-// not say who its peer is, and systemd then lets nobody in.
+// A user manager starts only on a systemd host, which it detects by a directory in `/run`. A
+// separate PID namespace would be cleaner, but a socket does not report its peer across PID
+// namespaces, so systemd would reject every client.
 const INIT: &str = r#"
 set -eu
 for group in "$@"; do echo 0 >"$group/cgroup.procs"; done
@@ -83,7 +82,7 @@ impl Private {
         let what = format!("systemd, see {}", log.display());
         within(START, &what, ready(&notified)).await;
         let address = format!("unix:path={}", folder.join("bus").display());
-        // The test's hand has a connection of its own.
+        // The test controls systemd through its own connection, separate from the adapter's.
         let mine = connect(&address).await;
         within(START, &what, served(&mine)).await;
         let private = Self {
@@ -128,7 +127,7 @@ impl Private {
         self.put(name, &text);
     }
 
-    /// A unit's file as it is.
+    /// Writes a unit file verbatim.
     pub(super) fn put(&self, name: &str, text: &str) {
         std::fs::write(self.scratch.path().join("units").join(name), text).unwrap();
     }
@@ -150,7 +149,7 @@ impl Private {
 impl Drop for Private {
     fn drop(&mut self) {
         self.process.kill();
-        // A killed process leaves its group a moment later.
+        // A killed process leaves its cgroup after a short delay.
         let begun = Instant::now();
         for group in &self.groups {
             while !remove(group) && begun.elapsed() < Duration::from_secs(10) {
@@ -175,7 +174,7 @@ async fn ready(notified: &UnixDatagram) {
     }
 }
 
-// It comes to the bus a little after the bus runs.
+// systemd connects to the bus shortly after the bus has started.
 async fn served(connection: &Connection) {
     let bus = zbus::fdo::DBusProxy::new(connection).await.unwrap();
     let mut changes = bus.receive_name_owner_changed().await.unwrap();
@@ -185,8 +184,8 @@ async fn served(connection: &Connection) {
     }
 }
 
-// A child of each group this process is in, where systemd keeps its own: else it
-// would rearrange those of whoever runs the tests.
+// Creates a child of this process's cgroup in each hierarchy that systemd uses. Otherwise systemd
+// would rearrange the cgroups of whoever runs the tests.
 fn control_groups() -> Vec<PathBuf> {
     let mine = std::fs::read_to_string("/proc/self/cgroup").unwrap();
     let root = Path::new("/sys/fs/cgroup");
@@ -209,7 +208,7 @@ fn control_groups() -> Vec<PathBuf> {
     groups
 }
 
-/// Ends what is left in a group and removes it; says whether it is gone.
+/// Kills the remaining processes in a cgroup and removes the cgroup. Returns whether it is gone.
 fn remove(group: &Path) -> bool {
     let below = std::fs::read_dir(group).into_iter().flatten().flatten();
     for entry in below.filter(|entry| entry.path().is_dir()) {

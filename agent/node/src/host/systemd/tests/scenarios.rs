@@ -1,4 +1,4 @@
-//! What must be true of any manager.
+//! Scenarios that must pass on both the mock manager and a real systemd.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) async fn a_job_is_followed_to_its_end(bench: Bench) {
     };
     bench.systemd.start("steady.service").await.unwrap();
     assert_eq!(seen(&bench, "steady.service").await, steady);
-    // Starting what runs is success, too.
+    // Starting a unit that is already running also succeeds.
     bench.systemd.start("steady.service").await.unwrap();
     bench.systemd.restart("steady.service").await.unwrap();
     assert_eq!(seen(&bench, "steady.service").await, steady);
@@ -54,16 +54,16 @@ pub(super) async fn a_job_that_fails_names_unit_and_result(bench: Bench) {
     let why = bench.systemd.restart("broken.service").await.unwrap_err();
     assert_eq!(
         why.to_string(),
-        "cannot restart broken.service: the job's result is failed"
+        "cannot restart broken.service: the systemd job finished with result failed"
     );
     let broken = seen(&bench, "broken.service").await;
     assert_eq!(broken.active_state, "failed");
     assert_eq!(broken.result, "exit-code");
-    // A start first clears that, and then fails by itself.
+    // `start` first resets the failed state, and then fails again.
     let why = bench.systemd.start("broken.service").await.unwrap_err();
     assert_eq!(
         why.to_string(),
-        "cannot start broken.service: the job's result is failed"
+        "cannot start broken.service: the systemd job finished with result failed"
     );
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn a_unit_whose_need_fails_is_a_dependency_failure(bench: Bench
     let why = bench.systemd.start("needy.service").await.unwrap_err();
     assert_eq!(
         why.to_string(),
-        "cannot start needy.service: the job's result is dependency"
+        "cannot start needy.service: the systemd job finished with result dependency"
     );
     assert_eq!(seen(&bench, "needy.service").await.active_state, "inactive");
 }
@@ -93,7 +93,7 @@ pub(super) async fn a_job_that_systemd_gives_up_on_is_a_timeout(bench: Bench) {
     let why = bench.systemd.start("slow.service").await.unwrap_err();
     assert_eq!(
         why.to_string(),
-        "cannot start slow.service: the job's result is timeout"
+        "cannot start slow.service: the systemd job finished with result timeout"
     );
 }
 
@@ -106,13 +106,13 @@ pub(super) async fn a_job_that_never_ends_has_a_deadline(mut bench: Bench) {
     let why = bench.systemd.start("stuck.service").await.unwrap_err();
     assert_eq!(
         why.to_string(),
-        "cannot start stuck.service: the job did not end within 1 s"
+        "cannot start stuck.service: the systemd job did not finish within 1 s"
     );
     assert_eq!(
         seen(&bench, "stuck.service").await.active_state,
         "activating"
     );
-    // Others do not wait for it.
+    // The stuck job does not block other jobs.
     bench.patience(super::LIMIT);
     bench.systemd.start("steady.service").await.unwrap();
 }
@@ -134,7 +134,7 @@ pub(super) async fn a_manager_that_goes_away_ends_the_wait(mut bench: Bench) {
     ]);
     let systemd = bench.systemd.clone();
     let mut start = std::pin::pin!(systemd.start("stuck.service"));
-    // The job is certainly queued once its unit is being started.
+    // Once the unit is activating, its job is certain to be queued.
     let begun = async {
         while seen(&bench, "stuck.service").await.active_state != "activating" {
             tokio::task::yield_now().await;
@@ -148,7 +148,7 @@ pub(super) async fn a_manager_that_goes_away_ends_the_wait(mut bench: Bench) {
     let why = start.await.unwrap_err();
     assert_eq!(
         why.to_string(),
-        "cannot start stuck.service: the bus went away before the job ended"
+        "cannot start stuck.service: the D-Bus connection closed before the systemd job finished"
     );
     let later = bench.systemd.unit("stuck.service").await;
     assert!(matches!(later, Probe::Unreadable(_)), "{later:?}");
@@ -180,7 +180,7 @@ pub(super) async fn changed_unit_files_count_after_one_reload(bench: Bench) {
         bench.systemd.start(unit).await.unwrap();
     }
     bench.write(&units.map(|unit| (unit, Behaviour::Fails)));
-    // What runs is restarted as it was read.
+    // Until the reload, a running unit restarts with its old definition.
     bench.systemd.restart("one.service").await.unwrap();
     bench.systemd.reload_manager().await.unwrap();
     for unit in units {

@@ -1,4 +1,4 @@
-//! See `just adapters`.
+//! Tests draining and cordoning against a real API server. Run them with `just adapters`.
 
 mod like_kubectl;
 
@@ -13,8 +13,8 @@ use crate::kube::cordon::cordoned_here;
 use crate::kube::{Error, KubeClient, NODES, NodeObject, Patch, Pod};
 use crate::testing::control_plane::{ControlPlane, printed};
 
-/// A node that takes pods. Without a controller manager nobody else takes the taint away that every new
-/// one gets.
+/// Creates a ready, schedulable node. The test removes the taint that every new node gets, because
+/// no controller manager runs.
 async fn node(client: &KubeClient, name: &str) {
     let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } });
     client.post(NODES, &node).await.unwrap();
@@ -51,7 +51,8 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
             "spec": { "minAvailable": least, "selector": { "matchLabels": { "is": of } } },
         })
     };
-    // Of two budgets the API server says that it fails as the result of what it has "created".
+    // For a pod with two budgets, the API server responds "created", with a failure status in the
+    // body.
     let (held, one, two) = (
         budget("held", 1, "held"),
         budget("one", 0, "both"),
@@ -68,7 +69,7 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
     ]);
     let list = json!({ "apiVersion": "v1", "kind": "List", "items": items });
     printed(cluster.kubectl(&["create", "-f", "-"], &list.to_string()));
-    // A pod that does not run yet may go whatever its budget says.
+    // A pod that is not running yet can be evicted regardless of its budget.
     for name in ["both", "free", "held"] {
         let path = format!("/api/v1/namespaces/default/pods/{name}/status");
         let runs = json!({ "status": { "phase": "Running" } });
@@ -101,9 +102,9 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
     );
     let gone = client.get::<Pod>("/api/v1/namespaces/default/pods/free");
     let Err(Error::Refused { code: 404, .. }) = gone.await else {
-        panic!("the pod that may leave is still there: {said:?}")
+        panic!("the evictable pod still exists: {said:?}")
     };
-    // A person's cordon is not this machine's to take back.
+    // The agent does not claim a cordon that a user has set.
     let by_hand = json!({ "spec": { "unschedulable": true } });
     let patched = client.patch(&node_path("w1"), Patch::Merge, &by_hand).await;
     patched.unwrap();
@@ -122,7 +123,7 @@ async fn a_pod_is_evicted_and_its_budget_is_respected() {
     uncordon(Ok(client.clone()), "cp1").await.unwrap();
     assert_eq!(seen("cp1").await, (false, false));
 
-    // Of a reset only what its machine has given up is deleted.
+    // A reset deletes the Node only if the machine has annotated it with the same operation ID.
     let delete = async |order| crate::provision::reset::node::delete(&client, "w1", order).await;
     assert!(delete("reset-1").await.is_err());
     let mark = json!({ "metadata": { "annotations": { "machined/reset": "reset-1" } } });

@@ -1,4 +1,5 @@
-//! The planner's configuration on keepalived itself, between two machines made of network namespaces.
+//! Runs a real keepalived with the planner's configuration on two machines that are simulated with
+//! network namespaces.
 
 mod real;
 
@@ -13,10 +14,10 @@ use machine_plan::render;
 use crate::testing::Scratch;
 use crate::testing::space::Space;
 
-/// What a machine that has everything to do may need for something that takes a second.
+/// How long a one-second step may take on a heavily loaded test host.
 const LATE: Duration = Duration::from_secs(60);
 
-/// A control plane's keepalived, in a network with its peer's. It ends with this.
+/// A control plane's keepalived, on the same network as its peer. The process is killed on drop.
 struct LabMachine {
     space: Space,
     unready: PathBuf,
@@ -43,7 +44,7 @@ impl LabMachine {
             control_planes: vec![own, peer],
             ..HostFacts::at(own)
         };
-        let files = render::keepalived(&config(shared), &facts).expect("it is to hold an address");
+        let files = render::keepalived(&config(shared), &facts).expect("the config has a virtual IP");
         let text = files[0].content.expose();
         let text = text.replace(render::UNREADY_FILE, &unready.display().to_string());
         put(&unready, "1");
@@ -73,7 +74,7 @@ impl LabMachine {
         }
     }
 
-    /// What the watcher of readiness would say.
+    /// Writes the readiness file as the agent's readiness watcher would.
     fn is_ready(&self, ready: bool) {
         put(&self.unready, if ready { "0" } else { "1" });
     }
@@ -89,13 +90,13 @@ impl LabMachine {
         first && second
     }
 
-    /// How often it has said that it knows to be no holder, for now or because it may not.
+    /// Counts how often keepalived has logged entering the BACKUP or FAULT state.
     fn stood_back(&self) -> usize {
         let log = std::fs::read_to_string(&self.log).unwrap().to_lowercase();
         log.matches("entering fault state").count() + log.matches("entering backup state").count()
     }
 
-    /// Whether it hears its peer, and is heard.
+    /// Connects this machine to its peer, or drops all traffic in both directions.
     fn hears(&self, whole: bool) {
         let rules = if whole {
             "table inet cut\ndelete table inet cut\n"
@@ -107,7 +108,8 @@ impl LabMachine {
     }
 }
 
-// In place, as the watcher does: keepalived hears the end of writing.
+// Writes in place, as the readiness watcher does: keepalived reacts when the file is closed after
+// writing.
 fn put(path: &Path, text: &str) {
     use std::io::Write;
     let mut options = std::fs::File::options();
@@ -120,7 +122,7 @@ fn put(path: &Path, text: &str) {
     file.write_all(text.as_bytes()).unwrap();
 }
 
-/// That of the other family, which goes with it.
+/// Returns the second virtual IP, of the other address family, which moves together with the first.
 fn second(shared: IpAddr) -> IpAddr {
     let text = if shared.is_ipv4() {
         "fd09::200"

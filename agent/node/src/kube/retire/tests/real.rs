@@ -1,4 +1,4 @@
-//! See `just adapters`.
+//! Tests releasing leader election leases against a real API server. Run them with `just adapters`.
 
 use machine_plan::observed::Probe;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ async fn own_leases_are_given_up_and_nobody_elses() {
     for (name, holder) in all {
         client.post(LEASES, &lease(name, holder)).await.unwrap();
     }
-    // Again: what has no holder any more is as it should be.
+    // Runs twice, because releasing a lease that has no holder must succeed too.
     for _ in 0..2 {
         give_leases_up(Ok(client.clone()), "cp1").await.unwrap();
         let spec = async |name: &str| {
@@ -38,7 +38,7 @@ async fn own_leases_are_given_up_and_nobody_elses() {
         assert_eq!(own["leaseTransitions"], 3, "{own}");
         assert_eq!(spec("kube-scheduler").await["holderIdentity"], "cp2_b");
     }
-    // Its end is seen, and not before.
+    // The API server counts as stopped only after its process has exited.
     let served = cluster.kube.ready(&cluster.access).await;
     assert_ne!(served, Probe::Absent);
     drop(cluster.api_server);

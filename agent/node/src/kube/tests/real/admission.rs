@@ -1,4 +1,5 @@
-//! See `just adapters`.
+//! Tests the taint that keeps workloads off a node until its CoreDNS pod is ready, against a real
+//! API server. Run them with `just adapters`.
 
 use machine_plan::observed::Probe;
 use machine_plan::render::DNS_NOT_READY;

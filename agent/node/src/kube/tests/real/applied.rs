@@ -1,4 +1,5 @@
-//! What others have changed, made or taken over. See `just adapters`.
+//! Tests how applying and deleting treat objects that users have changed, created or taken over.
+//! Run them with `just adapters`.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
     )
     .await
     .unwrap();
-    // Unwanted now: all that is there of the add-ons.
+    // Treat all add-on objects as unwanted from now on.
     let unwanted = unwanted_objects(&cluster.bundle.config, &[]);
 
     let corefile = [
@@ -71,7 +72,7 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
         ". { forward . 192.0.2.1 }"
     );
 
-    // Made by somebody else, under a name that another config of ours uses.
+    // A user creates an object under a name that the agent uses with a different config.
     let theirs = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": { "name": "coredns", "namespace": "kube-system" },
@@ -84,7 +85,7 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
         },
     });
     printed(cluster.kubectl(&["create", "-f", "-"], &theirs.to_string()));
-    // Taken over, by the two ways that kubectl has.
+    // A user takes objects over, with client-side and with server-side apply.
     let account = json!({
         "apiVersion": "v1", "kind": "ServiceAccount",
         "metadata": { "name": "coredns", "namespace": "kube-system", "labels": { "a": "b" } },
@@ -105,7 +106,7 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
             "clusterrolebinding/system:coredns",
             "serviceaccount/kube-proxy",
         ] {
-            assert!(!there(&cluster, object), "{object} was ours");
+            assert!(!there(&cluster, object), "{object} belongs to the agent and must be deleted");
         }
         for object in [
             "configmap/coredns",
@@ -113,12 +114,13 @@ async fn a_changed_corefile_stays_and_what_is_ours_goes() {
             "serviceaccount/coredns",
             "clusterrole/system:coredns",
         ] {
-            assert!(there(&cluster, object), "{object} is somebody else's");
+            assert!(there(&cluster, object), "{object} belongs to a user and must be kept");
         }
     }
 }
 
-/// As after a reboot, for what is remembered is in the cluster alone.
+/// Each apply behaves as if after a reboot, because the record of applied objects is stored only in
+/// the cluster.
 #[tokio::test]
 async fn what_people_delete_or_change_stays_so() {
     let cluster = ControlPlane::start().await;
@@ -154,23 +156,24 @@ async fn what_people_delete_or_change_stays_so() {
     apply(&objects, &kept).await;
     assert_eq!(kubectl(says), "one");
 
-    // As Cilium's guide has it, and as people change settings.
+    // Delete kube-proxy as Cilium's guide instructs, and edit settings as users do.
     kubectl("delete daemonset/kube-proxy configmap/kube-proxy configmap/coredns");
     kubectl(r#"patch configmap users -p {"data":{"says":"mine"}}"#);
     kubectl(
         r#"patch daemonset coredns -p {"spec":{"template":{"spec":{"priorityClassName":null}}}}"#,
     );
     apply(&objects, &kept).await;
-    let gone = |object: &str| assert!(!there(&cluster, object), "{object} was deleted");
+    let gone = |object: &str| assert!(!there(&cluster, object), "{object} must stay deleted");
     gone("daemonset/kube-proxy");
     gone("configmap/kube-proxy");
-    // What CoreDNS cannot do without is no wish.
+    // CoreDNS cannot run without its ConfigMap, so the ConfigMap is recreated.
     assert!(there(&cluster, "configmap/coredns"));
     assert_eq!(kubectl(says), "mine");
     let class = "get daemonset coredns -o jsonpath={.spec.template.spec.priorityClassName}";
     assert_eq!(kubectl(class), "");
 
-    // Another version of its program is no word of the config's.
+    // A new add-on version is not a config change: it updates existing objects but does not
+    // recreate deleted ones.
     let of = |objects: &[Value], name: &str| objects.iter().position(|one| object_key(one) == name);
     for name in ["kube-proxy", "coredns"] {
         let at = of(&objects, &format!("apps/v1 DaemonSet kube-system/{name}")).unwrap();
@@ -180,7 +183,7 @@ async fn what_people_delete_or_change_stays_so() {
     gone("daemonset/kube-proxy");
     assert_eq!(kubectl(class), "system-node-critical");
 
-    // Nor is another version of a Deployment, however many there are.
+    // A new version of a Deployment keeps the replica count that the user has set.
     let mut deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": { "name": "many", "namespace": "kube-system", "labels": { "version": "one" } },
@@ -204,7 +207,7 @@ async fn what_people_delete_or_change_stays_so() {
     let many = "get deployment many -o jsonpath={.metadata.labels.version}{.spec.replicas}";
     assert_eq!(kubectl(many), "another5");
 
-    // What the config says anew, it has.
+    // When the config of an object changes, the config overrides the user's edit or deletion.
     let at = of(&objects, "v1 ConfigMap kube-system/users").unwrap();
     objects[at] = text("another");
     kept.extend([users(&objects[at])]);
@@ -217,7 +220,7 @@ async fn what_people_delete_or_change_stays_so() {
     assert_eq!(kubectl(says), "another");
     assert!(there(&cluster, "daemonset/kube-proxy") && there(&cluster, "configmap/kube-proxy"));
 
-    // Off, and on again.
+    // Disabling and enabling an add-on recreates it.
     let unwanted = unwanted_objects(&cluster.bundle.config, &[]);
     let taken = cluster.kube.take_away(&cluster.access, &unwanted).await;
     taken.unwrap();
@@ -225,13 +228,13 @@ async fn what_people_delete_or_change_stays_so() {
     apply(&objects, &kept).await;
     assert!(there(&cluster, "daemonset/kube-proxy"));
 
-    // Who takes the memory away has all as the config says.
+    // Deleting the record of applied objects restores everything that the config specifies.
     kubectl("delete daemonset/kube-proxy secret/machined-applied");
     apply(&objects, &kept).await;
     assert!(there(&cluster, "daemonset/kube-proxy"));
 }
 
-/// In a cluster that kubeadm has made, and machines of ours join.
+/// Covers a cluster that kubeadm created and that machined nodes join later.
 #[tokio::test]
 async fn an_addon_that_was_deleted_before_stays_so() {
     let cluster = ControlPlane::start().await;
@@ -291,7 +294,6 @@ async fn an_object_that_is_refused_costs_none_of_the_others() {
     assert!(there(&cluster, "configmap/last"));
 }
 
-/// An earlier config's objects go with it, and those that people made theirs stay.
 #[tokio::test]
 async fn what_a_config_leaves_out_goes_unless_it_is_somebody_elses_by_now() {
     let cluster = ControlPlane::start().await;
@@ -325,7 +327,7 @@ async fn what_a_config_leaves_out_goes_unless_it_is_somebody_elses_by_now() {
         let one = |object| LeftOut { object, since_ms };
         all.into_iter().map(one).collect()
     };
-    // Another machine's config brought them after this one's left them out.
+    // Another machine applied the objects after this machine's config dropped them.
     kube.take_left_out(access, &left_out(1)).await.unwrap();
     assert!(there(&cluster, "configmap/gone"));
     for _ in 0..2 {
@@ -337,7 +339,7 @@ async fn what_a_config_leaves_out_goes_unless_it_is_somebody_elses_by_now() {
     }
 }
 
-/// A machine that is still on the version before does not bring its objects back.
+/// A machine that still runs the previous release must not reapply its older objects.
 #[tokio::test]
 async fn what_a_later_release_has_applied_stays() {
     let cluster = ControlPlane::start().await;
@@ -375,7 +377,7 @@ async fn what_a_later_release_has_applied_stays() {
     };
     let both = |verb: &str| (verb.to_owned(), verb.to_owned());
     assert_eq!(apply("get", "a", Some("1.1.0")).await, both("get"));
-    // On trial: it may go again.
+    // A release on a trial boot changes nothing, because it may still roll back.
     assert_eq!(apply("list", "a", None).await, both("get"));
     assert_eq!(apply("list", "a", Some("1.2.0")).await, both("list"));
     assert_eq!(apply("get", "a", Some("1.1.0")).await, both("list"));
@@ -383,7 +385,7 @@ async fn what_a_later_release_has_applied_stays() {
     assert_eq!(
         (ours.as_str(), addon.as_str()),
         ("list", "get"),
-        "the config says another thing"
+        "a config change is applied even by an older release"
     );
     assert_eq!(apply("watch", "b", Some("1.2.0")).await, both("watch"));
 }

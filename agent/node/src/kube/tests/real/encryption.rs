@@ -1,4 +1,4 @@
-//! Secrets in etcd while the key changes that they are written with. See `just adapters`.
+//! Tests Secrets in etcd during an encryption key rotation. Run them with `just adapters`.
 
 use machine_config::generate::with_encryption;
 

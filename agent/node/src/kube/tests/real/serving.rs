@@ -1,4 +1,4 @@
-//! Requests for certificates that kubelets serve with, as an API server keeps them.
+//! Tests the approval of kubelet serving certificate requests (CSRs) against a real API server.
 
 use std::process::Output;
 use std::time::Duration;
@@ -20,10 +20,10 @@ use crate::testing::within;
 
 const RIGHT: &[u8] = include_bytes!("serving/right.csr");
 const USAGES: [&str; 3] = ["digital signature", "key encipherment", "server auth"];
-/// Later than anything here was made, by more than what is waited for.
+/// A timestamp so far in the future that every waiting period of the planner has passed.
 const LATER: i64 = 1 << 40;
 
-/// Made as if by a node's kubelet.
+/// Creates a CSR as the node's kubelet would.
 fn ask(cluster: &ControlPlane, name: &str, node: &str, request: &[u8], usages: &[&str]) {
     printed(asked(cluster, name, node, request, usages));
 }
@@ -55,7 +55,7 @@ fn conditions(cluster: &ControlPlane, name: &str) -> String {
     shown(cluster, name, "conditions[*].type")
 }
 
-/// What is planned once the watch knows as many open requests.
+/// Waits until the watch has `count` pending CSRs, and returns the planned actions.
 async fn planned(
     cluster: &ControlPlane,
     news: &mut (impl Stream<Item = ()> + Unpin),
@@ -71,7 +71,7 @@ async fn planned(
             news.next().await.unwrap();
         }
     };
-    within(Duration::from_secs(30), "all requests are seen", all).await;
+    within(Duration::from_secs(30), "the watch to report all CSRs", all).await;
     let (serving, serving_reported) = kube.serving();
     let mut observed = Observed::default();
     observed.kube.serving = serving;
@@ -84,7 +84,7 @@ async fn planned(
     }
 }
 
-/// w1 with a name and an address, and w2 with none.
+/// Creates node w1 with a hostname and an address, and node w2 with neither.
 async fn nodes(cluster: &ControlPlane) {
     for node in ["w1", "w2"] {
         let object = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": node } });
@@ -114,7 +114,8 @@ async fn a_kubelet_is_given_its_own_names_and_no_others() {
         include_bytes!("serving/foreign_address.csr"),
         include_bytes!("serving/mail.csr"),
     );
-    // The API server itself keeps a node from asking as another (NodeRestriction, from 1.31 on).
+    // The API server itself rejects a CSR for another node's identity (NodeRestriction, since
+    // 1.31).
     for (node, request) in [("w1", name), ("w2", RIGHT)] {
         let refused = asked(&cluster, "another", node, request, &USAGES).stderr;
         let refused = String::from_utf8(refused).unwrap();
@@ -139,9 +140,9 @@ async fn a_kubelet_is_given_its_own_names_and_no_others() {
         ask(&cluster, name, "w1", RIGHT, &USAGES);
     }
     let actions = planned(&cluster, &mut news, 6).await;
-    // Before: again the same.
+    // Before the actions, the same actions are planned again.
     assert_eq!(planned(&cluster, &mut news, 6).await, actions);
-    // What somebody has denied meanwhile stays so.
+    // A CSR that someone has denied meanwhile stays denied.
     printed(cluster.kubectl(&["certificate", "deny", "denied"], ""));
     let mut approved = Vec::new();
     for _ in 0..2 {
@@ -154,7 +155,7 @@ async fn a_kubelet_is_given_its_own_names_and_no_others() {
         }
         assert_eq!(conditions(&cluster, "right"), "Approved");
         assert_eq!(conditions(&cluster, "denied"), "Denied");
-        // After: no more of both.
+        // After the actions, neither approvals nor reports are planned again.
         assert_eq!(planned(&cluster, &mut news, bad.len()).await, []);
     }
     approved.sort_unstable();
@@ -167,7 +168,7 @@ async fn a_kubelet_is_given_its_own_names_and_no_others() {
     proven("ApproveServing", [true, false, true, false, false, false]);
     proven("TellServing", [false; 6]);
 
-    // Who signs takes what was approved, and nothing else.
+    // The signer issues a certificate only for the approved CSR.
     let _signer = cluster.controller_manager();
     let signed = async {
         loop {

@@ -1,4 +1,5 @@
-//! Configuration files given as text in a config, read by the programs themselves. See `just adapters`.
+//! Checks that the real API server and scheduler accept configuration files that are embedded in a
+//! machine config. Run it with `just adapters`.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ const SETTINGS: &str = "  apiServer:
       profiles: [{schedulerName: packs, plugins: {score: {disabled: [{name: ImageLocality}]}}}]
 ";
 
-/// kubectl asks for a name where it has none.
+/// A kubeconfig with invalid credentials. kubectl would prompt for a username if there were none.
 const NOBODY: &str = "apiVersion: v1
 kind: Config
 clusters: [{name: a, cluster: {certificate-authority: /etc/kubernetes/pki/ca.crt, server: \"https://a\"}}]
@@ -45,7 +46,7 @@ const PRIVILEGED: &str = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"
 #[tokio::test]
 async fn programs_take_the_files_of_a_config() {
     let cluster = ControlPlane::start_saying(SETTINGS).await;
-    // Whoever has no credentials that count hears that it is well, and nothing else.
+    // An unauthenticated client can read the health endpoint and nothing else.
     let nobody = RenderedFile::public("/etc/kubernetes/nobody.conf", cluster.path(NOBODY));
     cluster.write(&nobody);
     let path = cluster.path(&nobody.path);

@@ -1,5 +1,5 @@
-//! A stock kubeadm and kubelet join a cluster that we made, by a token that we made. See
-//! `just adapters`.
+//! Joins an upstream kubeadm and kubelet to a machined cluster with a token that the agent created.
+//! Run it with `just adapters`.
 
 use machine_plan::release::Version;
 use std::time::Duration;
@@ -15,11 +15,12 @@ use crate::testing::joiner::Joiner;
 use crate::testing::{Process, within};
 
 const NODE: &str = "w9";
-/// For the controller manager to do its part.
+/// How long the controller manager may take to sign or clean up a token.
 const SOON: Duration = Duration::from_secs(120);
 
 struct RealCluster {
-    // Before the others: it writes to the folder that goes with them.
+    // Declared first so that it is dropped first: it writes to the directory that `running`
+    // removes.
     _controller_manager: Process,
     running: ControlPlane,
     client: KubeClient,
@@ -73,7 +74,7 @@ impl RealCluster {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         };
-        let what = format!("a signature by {id} is there: {signed}");
+        let what = format!("cluster-info signed by token {id} == {signed}");
         within(SOON, &what, seen).await;
     }
 
@@ -85,7 +86,8 @@ impl RealCluster {
         serde_json::from_str(&out).unwrap()
     }
 
-    /// With so little patience that a refusal is soon heard of.
+    /// Returns a join configuration with a short discovery timeout, so that a rejected join fails
+    /// quickly.
     fn impatient(&self, token: &BootstrapToken) -> String {
         let (endpoint, hash, token) = (&self.endpoint, &self.hashes[0], token.token().expose());
         format!(
@@ -103,7 +105,7 @@ async fn a_stock_kubeadm_joins_by_the_printed_command_and_by_no_other() {
     let day = Duration::from_secs(24 * 3600);
     let token = cluster.token(day).await;
     cluster.until_signed(token.id(), true).await;
-    // Our own hand on the same object leaves the signature where it is.
+    // Reapplying the `cluster-info` ConfigMap keeps the signature.
     let (running, objects) = (&cluster.running, &cluster.running.desired.objects.wanted);
     running
         .kube
@@ -118,7 +120,7 @@ async fn a_stock_kubeadm_joins_by_the_printed_command_and_by_no_other() {
     assert!(cluster.signature(token.id()).await);
     let joiner = Joiner::new(NODE);
 
-    // Pinned to another authority's key.
+    // The command pins the key of a different CA.
     let other = format!("sha256:{}", "0f".repeat(32));
     let command = join_command(&cluster.endpoint, token.token(), &[other]);
     let (status, said) = joiner.join(command.expose()).await;
@@ -128,7 +130,7 @@ async fn a_stock_kubeadm_joins_by_the_printed_command_and_by_no_other() {
     );
     assert!(!joiner.path("/etc/kubernetes").exists(), "{said}");
 
-    // By the id of the token and another secret.
+    // The command has the right token ID but the wrong secret.
     let (id, secret) = token.token().expose().split_once('.').unwrap();
     let backwards: String = secret.chars().rev().collect();
     let wrong = machine_pki::Secret::new(format!("{id}.{backwards}"));
@@ -145,7 +147,7 @@ async fn a_stock_kubeadm_joins_by_the_printed_command_and_by_no_other() {
     assert!(said.contains("This node has joined the cluster"), "{said}");
     joined(&cluster, &joiner, &token);
 
-    // A node that has joined outlives its token, by which nobody else joins any more.
+    // After the token is deleted, the joined node remains but no other node can join with it.
     tokens::delete(&cluster.client, token.id()).await.unwrap();
     cluster.until_signed(token.id(), false).await;
     let late = Joiner::new("w10");
@@ -166,7 +168,7 @@ async fn a_stock_kubeadm_joins_by_the_printed_command_and_by_no_other() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    within(SOON, "an expired token is cleaned away", gone).await;
+    within(SOON, "the expired token to be deleted", gone).await;
     cluster.until_signed(short.id(), false).await;
     let (status, said) = late.join_by(&cluster.impatient(&short)).await;
     assert!(
@@ -184,9 +186,10 @@ fn joined(cluster: &RealCluster, joiner: &Joiner, token: &BootstrapToken) {
         authority.certificate.trim()
     );
     let bootstrap = joiner.path("/etc/kubernetes/bootstrap-kubelet.conf");
-    assert!(!bootstrap.exists(), "the token stays on no disk");
+    assert!(!bootstrap.exists(), "the bootstrap token must not remain on disk");
 
-    // The kubelet's own key, signed by the controller manager because of who asked.
+    // The controller manager signed kubelet's own key, because the request came from the bootstrap
+    // token's user.
     let certificate = joiner.read("/var/lib/kubelet/pki/kubelet-client-current.pem");
     let facts = machine_pki::inspect(&certificate).unwrap();
     assert_eq!(facts.common_name, format!("system:node:{NODE}"));
@@ -198,7 +201,7 @@ fn joined(cluster: &RealCluster, joiner: &Joiner, token: &BootstrapToken) {
     let ours = requests.find(|request| request["spec"]["username"] == asker.as_str());
     assert_eq!(ours.unwrap()["status"]["conditions"][0]["type"], "Approved");
 
-    // What kubeadm found of the cluster, and what it wrote with the node's certificate.
+    // kubeadm wrote the kubelet configuration that it read from the cluster.
     let config: Value =
         serde_saphyr::from_str(&joiner.read("/var/lib/kubelet/config.yaml")).unwrap();
     assert_eq!(config["clusterDNS"][0], "10.96.0.10");

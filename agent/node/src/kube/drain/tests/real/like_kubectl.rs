@@ -48,11 +48,11 @@ const TABLE: [(Scenario, Outcome, Outcome, &str); 7] = [
     (Scenario::TwoBudgets, Outcome::Failed, Outcome::Failed, "more than one PodDisruptionBudget"),
     (Scenario::DenyingWebhook, Outcome::Failed, Outcome::Failed, "replicas are not in sync"),
     (Scenario::LateBudget, Outcome::Drained, Outcome::Drained, "disruption budget one"),
-    (Scenario::LongGracePeriod, Outcome::Drained, Outcome::Drained, "done: the pods have left"),
-    // The documented limit: the grace period and 30 s more. kubectl would wait for ever.
+    (Scenario::LongGracePeriod, Outcome::Drained, Outcome::Drained, "done: all pods were evicted"),
+    // The documented limit is the grace period plus 30 s. kubectl would wait forever.
     (Scenario::Finalizer, Outcome::Failed, Outcome::PodLeftBehind, "pods still on the node"),
     (Scenario::BarePod, Outcome::Drained, Outcome::Drained, "pods without a controller"),
-    (Scenario::ToleratesCordon, Outcome::Drained, Outcome::Drained, "done: the pods have left"),
+    (Scenario::ToleratesCordon, Outcome::Drained, Outcome::Drained, "done: all pods were evicted"),
 ];
 
 /// One scenario for one of the two drains. `name` is the name of its node and its namespace.

@@ -1,17 +1,19 @@
+//! Tests virtual IP failover with a real keepalived. Run them with `just adapters`.
+
 use super::*;
 
-/// By then whoever takes the address has it: three advertisements that did not come are 0.7 s.
+/// Long enough for any takeover to finish: three missed VRRP advertisements take 0.7 s.
 const TAKEN: Duration = Duration::from_secs(2);
 
 fn said(what: &str, so: impl Fn() -> bool) {
     let begun = Instant::now();
     while !so() {
-        assert!(begun.elapsed() < LATE, "nobody said {what} within {LATE:?}");
+        assert!(begun.elapsed() < LATE, "{what}: timed out after {LATE:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// How long it took.
+/// Waits until the set of virtual IP holders meets the condition, and returns how long that took.
 fn until(what: &str, machines: &[LabMachine; 2], so: impl Fn([bool; 2]) -> bool) -> Duration {
     let begun = Instant::now();
     loop {
@@ -53,34 +55,34 @@ fn one_ready_machine_holds_it_and_two_holders_become_one_when_they_hear_each_oth
             LabMachine::new(one, card, own, peer, shared),
             LabMachine::new(two, "en0", peer, own, shared),
         ];
-        // Nobody who is not ready holds it, for longer than another is waited for.
-        said("each that it is not ready", || {
+        // A machine that is not ready must not take the virtual IP, even after the takeover time.
+        said("both machines log that they are not ready", || {
             machines.iter().all(|m| m.stood_back() > 0)
         });
         std::thread::sleep(TAKEN);
         assert_eq!(machines.each_ref().map(LabMachine::holds), [false, false]);
 
         machines[0].is_ready(true);
-        until("the one that is ready holds it", &machines, |held| {
+        until("the ready machine takes the virtual IP", &machines, |held| {
             held == [true, false]
         });
         machines[1].is_ready(true);
         machines[0].is_ready(false);
-        until("it has moved", &machines, |held| held == [false, true]);
-        // Nobody takes it back.
+        until("the virtual IP fails over", &machines, |held| held == [false, true]);
+        // The previous holder does not preempt the new one.
         let before = machines[0].stood_back();
         machines[0].is_ready(true);
-        said("that it is ready", || machines[0].stood_back() > before);
+        said("the first machine logs that it is ready", || machines[0].stood_back() > before);
         std::thread::sleep(TAKEN);
         assert_eq!(machines.each_ref().map(LabMachine::holds), [false, true]);
 
         machines[0].hears(false);
-        until("both hold it, cut off from each other", &machines, |held| {
+        until("both partitioned machines hold the virtual IP", &machines, |held| {
             held == [true, true]
         });
         machines[0].hears(true);
-        until("two holders are one", &machines, |held| held[0] != held[1]);
-        // And stay so.
+        until("one machine releases the virtual IP", &machines, |held| held[0] != held[1]);
+        // The result is stable.
         std::thread::sleep(TAKEN);
         let held = machines.each_ref().map(LabMachine::holds);
         assert!(held[0] != held[1], "{held:?}");
@@ -103,7 +105,7 @@ fn who_knows_no_other_disturbs_nobody() {
         let [own, shared] = [own, shared].map(|ip| ip.parse().unwrap());
         let machine = LabMachine::new(one, "lan", own, own, shared);
         machine.is_ready(true);
-        said("that it holds the address", || machine.holds());
+        said("the machine takes the virtual IP", || machine.holds());
         std::thread::sleep(TAKEN);
         let heard = other.nft(&["list", "table", "inet", "heard"], "").unwrap();
         assert!(heard.contains("counter packets 0 "), "{heard}");
