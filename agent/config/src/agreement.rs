@@ -159,7 +159,7 @@ mod tests {
         let node = "kubelet: {nodeIP: 10.0.0.21}";
         assert_eq!(
             clashes(&one, &machine("w2", node)),
-            ["the address 10.0.0.21"]
+            ["the IP address 10.0.0.21"]
         );
         assert_eq!(clashes(&one, &one).len(), 2);
     }
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(said[0].0, "cluster.dns");
         let said = disagreements(&plain, &config("controlplane", apart));
         assert_eq!(said[0].0, "cluster.etcd");
-        // More machines are no disagreement.
+        // Adding a machine to the etcd member list is not a mismatch.
         let grown = "  etcd: {members: [10.0.2.21, 10.0.2.22]}\n";
         let both = [apart, grown].map(|etcd| config("controlplane", etcd));
         assert_eq!(disagreements(&both[0], &both[1]), []);

@@ -80,7 +80,7 @@ mod tests {
             };
             for of in Program::ALL.into_iter().filter(of_flags) {
                 let expected = if of == program { "9" } else { "2" };
-                assert_eq!(args(&mixed, of), arg(expected), "{of} of {program}");
+                assert_eq!(args(&mixed, of), arg(expected), "arguments of {of} after replacing those of {program}");
             }
             let bare = with("2").with_extras_of(program, None);
             assert_eq!(args(&bare, program), []);

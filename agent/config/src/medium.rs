@@ -238,7 +238,7 @@ mod tests {
         for text in ["{\"enrolment\":\"secret", "[]", "secret"] {
             let told = Medium::read(&place(text)).unwrap_err();
             assert!(
-                told.starts_with("it is damaged") && !told.contains("secret"),
+                told.starts_with("the embedded data is corrupt") && !told.contains("secret"),
                 "{told}"
             );
         }

@@ -126,8 +126,8 @@ cluster:
         let all = said("v1.35.0", "v1.37.3");
         let expected = [
             "no feature gate APIServerTracing",
-            "names scheduling.k8s.io/v1alpha1, which Kubernetes v1.36",
-            "extraManifests[1]: Kubernetes v1.37 no longer has ServiceCIDR",
+            "refers to scheduling.k8s.io/v1alpha1, which was removed in Kubernetes v1.36",
+            "extraManifests[1]: Kubernetes v1.37 no longer serves ServiceCIDR",
         ];
         assert_eq!(all.len(), expected.len(), "{all:?}");
         for (said, words) in all.iter().zip(expected) {

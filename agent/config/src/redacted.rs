@@ -117,7 +117,8 @@ mod tests {
     use crate::generate::{self, ClusterDescription, NodeDescription};
     use crate::{KubernetesVersion, Role, read};
 
-    /// A control plane's config, with more in it.
+    /// Returns a control plane's config and secrets, with `more` inserted into the `cluster`
+    /// section.
     fn config(more: &str) -> String {
         let now = SystemTime::now();
         let secrets = generate::secrets(now).unwrap();
@@ -145,12 +146,13 @@ mod tests {
         let whole = read(config("").as_bytes()).unwrap();
         let shown = whole.redacted();
         let (machine, secrets) = shown.split_once("\n---\n").unwrap();
-        // In either order, and what is wrong in the config keeps its line.
+        // The two documents may come in either order. The config keeps its line numbers, so that
+        // errors point to the right line.
         for text in [shown.clone(), format!("{secrets}\n---\n{machine}\n")] {
             let refused = read(text.as_bytes()).unwrap_err();
             assert_eq!(refused.iter().count(), 1, "{refused}");
             assert!(
-                refused.to_string().contains("its secrets are redacted"),
+                refused.to_string().contains("all secrets in this document are redacted"),
                 "{refused}"
             );
             let kept = without_redacted_secrets(text.as_bytes()).unwrap();
@@ -162,7 +164,7 @@ mod tests {
         assert_eq!(
             without_redacted_secrets(config("").as_bytes()),
             None,
-            "real ones stay"
+            "real secrets must not be dropped"
         );
     }
 
@@ -177,11 +179,11 @@ mod tests {
         let refused = read(kept.as_bytes()).unwrap_err().to_string();
         assert!(
             refused.contains("cluster.extraManifests[0]")
-                && refused.contains("stands for a secret"),
+                && refused.contains("the placeholder for a hidden secret"),
             "{refused}"
         );
 
-        // One that was written in again does not make the others real.
+        // A document that mixes real and redacted secrets is rejected, not dropped.
         let (machine, _) = whole.split_once("\n---\n").unwrap();
         let token = "encryptionKey: <redacted>";
         let some = whole.lines().map(|line| {
@@ -197,7 +199,7 @@ mod tests {
         let refused = read(some.as_bytes()).unwrap_err();
         assert_eq!(refused.iter().count(), 1, "{refused}");
         assert!(
-            refused.to_string().contains("encryptionKey: is redacted"),
+            refused.to_string().contains("encryptionKey: the secret is redacted"),
             "{refused}"
         );
     }

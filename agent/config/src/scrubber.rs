@@ -67,7 +67,8 @@ mod tests {
         let secrets = crate::read_secrets(text.as_bytes()).unwrap();
         let scrubber = Scrubber::new([&secrets]);
         let values: Vec<_> = secrets.values().collect();
-        // Four authorities, the service accounts' key, token, encryption key and two passwords.
+        // The secrets are four CA keys, the service account key, the bootstrap token, the
+        // encryption key and two passwords.
         assert_eq!(values.len(), 9);
         for secret in values {
             let escaped = secret.expose().replace('\n', "\\n");

@@ -1,6 +1,7 @@
-//! The corpus: what must be accepted, what must be refused and in which words.
+//! Checks the corpus of configs: which must be accepted, which must be rejected, and with which
+//! errors.
 //!
-//! `UPDATE=1` rewrites the expected answers; read the difference before committing it.
+//! `UPDATE=1` rewrites the expected output; review the diff before committing it.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 use std::path::{Path, PathBuf};
@@ -18,16 +19,16 @@ fn documents(folder: &str) -> Vec<PathBuf> {
         .filter(|path| path.extension().is_some_and(|e| e == "yaml"))
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "{} holds no documents", folder.display());
+    assert!(!files.is_empty(), "{} contains no YAML files", folder.display());
     files
 }
 
-/// Compares with a file beside the sources, or rewrites it.
+/// Compares `actual` with a golden file, or rewrites the file if `UPDATE` is set.
 fn expect(path: &Path, actual: &str) {
     if std::env::var_os("UPDATE").is_some() {
         #[allow(
             clippy::disallowed_methods,
-            reason = "an expected answer, rewritten on demand"
+            reason = "rewrites a golden file on request"
         )]
         std::fs::write(path, actual).unwrap();
     }
@@ -52,26 +53,27 @@ fn accepted_documents_are_accepted() {
 fn refused_documents_are_refused_in_these_words() {
     for path in documents("refused") {
         let Err(problems) = read(&std::fs::read(&path).unwrap()) else {
-            panic!("{} is accepted", path.display());
+            panic!("{} was accepted, but must be rejected", path.display());
         };
         expect(&path.with_extension("problems"), &format!("{problems}\n"));
     }
 }
 
-/// Rules that came after a release: nobody gets past them anew, and a machine that runs by such a document keeps it.
+/// A validation rule that was added after a release rejects new configs, but a machine that has
+/// already stored such a config can still read it.
 #[test]
 fn what_was_accepted_once_stays_readable_where_it_is_stored() {
     for path in documents("later") {
         let bytes = std::fs::read(&path).unwrap();
         let Err(problems) = read(&bytes) else {
-            panic!("{} is accepted", path.display());
+            panic!("{} was accepted, but must be rejected", path.display());
         };
         expect(&path.with_extension("problems"), &format!("{problems}\n"));
         read_stored(&bytes).unwrap_or_else(|p| panic!("{}:\n{p}", path.display()));
     }
 }
 
-/// A released document keeps its meaning, also what it leaves to defaults.
+/// A config in a released format keeps its meaning, including the defaults of omitted fields.
 #[test]
 fn frozen_documents_keep_their_meaning() {
     for path in documents("frozen/v1") {
@@ -91,7 +93,7 @@ fn the_secrets_file_is_read_alone() {
     assert!(secrets.etcd_ca.is_some_and(|ca| ca.key.is_some()));
     let problems = read(&bytes).unwrap_err();
     assert!(
-        problems.to_string().contains("holds no MachineConfig"),
+        problems.to_string().contains("has no MachineConfig document"),
         "{problems}"
     );
 }

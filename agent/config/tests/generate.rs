@@ -1,4 +1,5 @@
-//! What is generated is what is read.
+//! Checks that generated configs and secrets are valid, and that each role gets only the secrets it
+//! needs.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 use std::time::{Duration, Instant, SystemTime};
@@ -44,7 +45,7 @@ fn every_stream_is_accepted_and_workers_get_no_authority() {
     };
     let made = documents(&description, &cluster, SystemTime::now()).unwrap();
     let [cp, worker] = made.as_slice() else {
-        panic!("{} streams", made.len())
+        panic!("expected 2 configs, got {}", made.len())
     };
     let cp_bundle = read(cp.stream().expose().as_bytes()).unwrap();
     assert_eq!(cp_bundle.secrets.as_ref(), Some(&cluster));
@@ -53,7 +54,7 @@ fn every_stream_is_accepted_and_workers_get_no_authority() {
     let keys = worker.stream().expose().matches("BEGIN PRIVATE").count();
     assert_eq!(
         keys, 1,
-        "a worker holds its own identity's key and no other"
+        "a worker must have only the private key of its own certificate"
     );
     let worker_bundle = read(worker.stream().expose().as_bytes()).unwrap();
     assert_eq!(
@@ -76,7 +77,7 @@ fn every_stream_is_accepted_and_workers_get_no_authority() {
     }
     assert!(!facts.ips.is_empty(), "{facts:?}");
     let again = documents(&description, &cluster, SystemTime::now()).unwrap();
-    assert_eq!(again.first(), made.first(), "the same words, the same text");
+    assert_eq!(again.first(), made.first(), "the same description must generate the same config");
     assert_eq!(again[1].config, worker.config);
 }
 
@@ -101,7 +102,8 @@ fn a_hundred_machines_take_no_time() {
             .len(),
         100
     );
-    // Unoptimised, on a busy machine; an optimised build takes some hundredths.
+    // The limit allows for a debug build on a busy machine. A release build takes a few hundredths
+    // of a second.
     assert!(
         started.elapsed() < Duration::from_secs(10),
         "{:?}",
@@ -158,18 +160,18 @@ fn an_identity_is_one_machines_own() {
     let whole = mine[0].stream().expose().to_owned();
     let at = |secrets: &machine_pki::Secret| identity(secrets.expose());
     let cases = [
-        (at(&mine[1].secrets), "is for \"w2\", not for \"w1\""),
+        (at(&mine[1].secrets), "was issued for \"w2\", but the hostname is \"w1\""),
         (at(&foreign[0].secrets), "is not signed by machineCA"),
         (
             identity(&whole).replace(&key(&whole), &key(mine[1].secrets.expose())),
-            "is not the private key of the certificate beside it",
+            "the private key does not match the worker's certificate",
         ),
         (
             format!(
                 "machineIdentity:\n  certificate: |\n{}  key: x\n",
                 part(&whole, "    -----BEGIN CERT", "kubernetesCA:")
             ),
-            "is not of the group machined:node",
+            "must be a leaf certificate with the organization machined:node",
         ),
     ];
     for (instead, message) in cases {
@@ -186,7 +188,7 @@ fn an_identity_is_one_machines_own() {
         .replace("bootstrapToken:", &(identity(&whole) + "bootstrapToken:"));
     let problems = read(text.as_bytes()).unwrap_err().to_string();
     assert!(
-        problems.contains("machineIdentity: is for workers"),
+        problems.contains("machineIdentity: only a worker may have a machineIdentity"),
         "{problems}"
     );
 }
@@ -216,7 +218,7 @@ fn an_external_etcd_gets_a_client_and_no_authority() {
 
     let text = secrets_with(client.clone(), SystemTime::now()).unwrap();
     let cluster = read_secrets(text.expose().as_bytes()).unwrap();
-    assert!(cluster.etcd_ca.is_some(), "a cluster's own may hold both");
+    assert!(cluster.etcd_ca.is_some(), "the cluster secrets may have both an etcd CA and an external etcd client");
     let of_its_own = demo(vec![
         node("cp1", Role::ControlPlane),
         node("w1", Role::Worker),
@@ -228,7 +230,7 @@ fn an_external_etcd_gets_a_client_and_no_authority() {
     for (description, external) in [(&of_its_own, false), (&of_another, true)] {
         let made = documents(description, &cluster, SystemTime::now()).unwrap();
         let [cp, worker] = made.as_slice() else {
-            panic!("{} streams", made.len())
+            panic!("expected 2 configs, got {}", made.len())
         };
         let cp = read(cp.stream().expose().as_bytes()).unwrap();
         assert_eq!(cp.config.external_etcd().is_some(), external);
@@ -307,12 +309,12 @@ fn control_planes_are_named_to_each_other_and_to_etcds_machines() {
     assert_eq!(
         named(&two, &["10.0.2.11"], &[]),
         1,
-        "the other looks for it"
+        "the second control plane needs the address of the first"
     );
     let alone = named(&two[..1], &["10.0.2.11"], &[]);
-    assert_eq!(alone, 0, "it would look for itself");
+    assert_eq!(alone, 0, "a single control plane would only discover itself");
     let elsewhere = named(&two[..1], &["10.0.2.11"], &["10.0.9.21"]);
-    assert_eq!(elsewhere, 1, "etcd's machines let it in");
+    assert_eq!(elsewhere, 1, "dedicated etcd machines need the address to admit the control plane");
 }
 
 #[test]

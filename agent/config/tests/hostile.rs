@@ -1,4 +1,4 @@
-//! No input may panic, take long, or make an answer repeat a secret.
+//! Checks that no input makes the parser panic, take too long, or include a secret in its output.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 use std::path::Path;
@@ -26,7 +26,8 @@ static ACCEPTED: LazyLock<Vec<String>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Every line of a key, the token and the encryption key of the corpus.
+/// The secrets of the corpus: every line of each private key, the bootstrap token and the
+/// encryption key.
 static SECRETS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let secrets = read_secrets(document("secrets.yaml").as_bytes()).unwrap();
     let cas = [&secrets.machine_ca].into_iter();
@@ -57,18 +58,18 @@ static SECRETS: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 fn no_secret_in(text: &str) {
     for secret in SECRETS.iter() {
-        // Any eight characters of a secret in a row are too many.
+        // Eight consecutive characters of a secret count as a leak.
         for start in (0..secret.len().saturating_sub(8)).step_by(4) {
             let part = &secret[start..start + 8];
-            // PEM of keys starts with the same bytes everywhere; those are no secret.
+            // All of these PEM keys start with the same header bytes, which are not secret.
             if !secret.starts_with("MIGH") || start > 40 {
-                assert!(!text.contains(part), "{part} is shown in\n{text}");
+                assert!(!text.contains(part), "the secret fragment {part} appears in\n{text}");
             }
         }
     }
 }
 
-/// One way to damage a document.
+/// A mutation that corrupts a config.
 #[derive(Debug, Clone)]
 enum Damage {
     Remove(usize, usize),
@@ -158,7 +159,7 @@ fn apply(text: &str, damage: &Damage) -> String {
 }
 
 proptest! {
-    // What fails once becomes a document of the corpus, not a seed.
+    // Add a failing input to the corpus instead of saving its seed.
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
@@ -229,7 +230,7 @@ fn redaction_finds_copies_and_every_way_to_write() {
     assert!(shown.contains("# the token is <redacted>"), "{shown}");
 }
 
-/// What this process has used: a busy machine adds nothing to it.
+/// Returns the CPU time of this process, which does not grow when the machine is busy.
 fn processor_time() -> Duration {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.try_into().unwrap()
@@ -279,7 +280,7 @@ fn too_much_is_refused_quickly() {
         let took = processor_time() - before;
         assert!(problems.len() <= machine_config::Problems::MOST + 1);
         assert!(problems.to_string().len() < 100_000);
-        // Unoptimised; what this catches is growth with the square.
+        // The limit allows for a debug build; its purpose is to catch quadratic run time.
         assert!(
             took.as_secs() < 20,
             "{took:?} for {:?}",

@@ -1,4 +1,5 @@
-//! Files of the API server that it would end over are refused with the config that brings them.
+//! Checks that a config is rejected if it embeds a file that would prevent the API server from
+//! starting.
 
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
@@ -19,7 +20,8 @@ cluster:
       kind: KIND
 ";
 
-/// What is said of the field, if anything is.
+/// Returns the validation errors of a config that embeds `text` in this API server field, or an
+/// empty string if the config is valid.
 fn said(field: &str, kind: &str, text: &str) -> String {
     let mut config = MACHINE.replace("FIELD", field).replace("KIND", kind);
     for line in text.lines() {
@@ -44,7 +46,7 @@ fn admission_plugins_find_their_settings() {
         ("{name: EventRateLimit, path: /etc/ssl/certs/mine.yaml}", ""),
         (
             "{name: EventRateLimit, path: limits.yaml}",
-            "line 4 of it names \"limits.yaml\", which is not there",
+            "line 4 of the admission configuration refers to \"limits.yaml\", which does not exist",
         ),
         (
             "{name: PodSecurity, configuration: {defaults: {enforce: baseline, enforce-version: latest, warn: restricted, warn-version: v1.33}}}",
@@ -56,11 +58,11 @@ fn admission_plugins_find_their_settings() {
         ),
         (
             "{name: PodSecurity, configuration: {defaults: {enforce: basline}}}",
-            "line 4 of it has enforce: \"basline\" (privileged, baseline, restricted)",
+            "line 4 of the admission configuration has an invalid value for enforce: \"basline\" (privileged, baseline, restricted)",
         ),
         (
             "{name: PodSecurity, configuration: {defaults: {audit-version: 1.33}}}",
-            "audit-version: \"1.33\" (latest, or",
+            "audit-version: \"1.33\" (use latest, or",
         ),
     ] {
         let text = format!("plugins:\n- {plugin}");
@@ -89,24 +91,24 @@ fn issuers_are_whole() {
         ),
         (
             "{issuer: {url: 'http://sso.example', audiences: [k]}}",
-            "line 4 of it has no https:// url",
+            "line 4 of the authentication configuration must have an https:// url",
         ),
-        ("{issuer: {url: 'https://sso.example'}}", "has no audiences"),
+        ("{issuer: {url: 'https://sso.example'}}", "must have at least one audience"),
         (
             "{issuer: {url: 'https://sso.example', audiences: [k, l]}}",
             "audienceMatchPolicy: MatchAny",
         ),
         (
             "{issuer: {url: 'https://sso.example', audiences: [k]}}",
-            "does not say who somebody is",
+            "has no claim mapping for the username",
         ),
         (
             "{issuer: {url: 'https://sso.example', audiences: [k]}, claimMappings: {username: {claim: email}}}",
-            "has no prefix for username",
+            "has no prefix in the claim mapping for username",
         ),
         (
             "{issuer: {url: 'https://sso.example', audiences: [k]}, claimMappings: {username: {claim: email, prefix: 'a:'}, groups: {claim: groups}}}",
-            "has no prefix for groups",
+            "has no prefix in the claim mapping for groups",
         ),
     ] {
         let text = format!("jwt:\n- {jwt}");

@@ -1,5 +1,5 @@
-//! `docs/refusals.md`: what it costs when the program that a setting is for refuses it. Every setting of a config has a
-//! row; a new one without fails the test.
+//! Generates and checks `docs/refusals.md`, which describes what happens if a component rejects a
+//! setting. Every config setting must have a row; the test fails if a new setting has none.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 #[path = "refusals/rows.rs"]
@@ -13,6 +13,7 @@ use std::path::Path;
 use rows::{ROWS, Row};
 use settings::settings;
 
+/// Returns the index of the row that covers this setting, and the longest matching path prefix.
 fn row(setting: &str) -> Option<(usize, &'static str)> {
     let fits = |prefix: &str| {
         setting
@@ -44,20 +45,20 @@ fn every_setting_has_its_row_and_every_row_its_tests() {
     let mut used = Vec::new();
     for setting in settings() {
         let found = row(&setting);
-        used.push(found.unwrap_or_else(|| panic!("{setting} has no row")).1);
+        used.push(found.unwrap_or_else(|| panic!("{setting} has no row in refusals/rows.rs")).1);
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut page = INTRODUCTION.to_owned();
     for row in ROWS {
         for prefix in row.settings {
-            assert!(used.contains(prefix), "{prefix} is no setting");
+            assert!(used.contains(prefix), "{prefix} matches no config setting");
         }
-        assert!(!row.tests.is_empty(), "{} has no test", row.program);
+        assert!(!row.tests.is_empty(), "the row for {} lists no test", row.program);
         for (file, name) in row.tests {
             let text = std::fs::read_to_string(root.join(file)).unwrap();
             assert!(
                 text.contains(&format!("fn {name}(")),
-                "{file} has no {name}"
+                "{file} has no test named {name}"
             );
         }
         let settings: Vec<_> = row.settings.iter().map(|one| format!("`{one}`")).collect();
@@ -76,12 +77,12 @@ fn every_setting_has_its_row_and_every_row_its_tests() {
     }
     let path = root.join("docs/refusals.md");
     if std::env::var_os("UPDATE").is_some() {
-        #[allow(clippy::disallowed_methods, reason = "a page, rewritten on demand")]
+        #[allow(clippy::disallowed_methods, reason = "rewrites a generated page on request")]
         std::fs::write(&path, &page).unwrap();
     }
     let written = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         written == page,
-        "docs/refusals.md differs; UPDATE=1 writes it anew:\n{page}"
+        "docs/refusals.md is out of date; with UPDATE=1 it would become:\n{page}"
     );
 }

@@ -1,4 +1,5 @@
-//! What may be written shorter, as other tools have it, says the same.
+//! Checks that the short forms of settings, as known from other tools, are equivalent to the long
+//! forms.
 
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
@@ -53,7 +54,7 @@ fn what_is_wrong_in_a_short_form_is_found_there() {
         ),
         (
             "{v: 1, v: 2}",
-            "8:23 machine.kubelet.extraArgs.v: is written twice",
+            "8:23 machine.kubelet.extraArgs.v: duplicate key",
         ),
         (
             "{v: }",
@@ -156,12 +157,12 @@ fn a_short_form_that_says_too_little_is_refused_by_its_place() {
         (
             "TAINTS",
             "['slow']",
-            "12:22 machine.kubelet.taints[0]: must be a mapping, but is text (write its fields on lines below, indented: key, value, effect)",
+            "12:22 machine.kubelet.taints[0]: must be a mapping, but is text (write the fields indented on the following lines: key, value, effect)",
         ),
         (
             "TAINTS",
             "['slow:NoShedule']",
-            "taints[0].effect: \"NoShedule\" is not one of NoSchedule, PreferNoSchedule, NoExecute (did you mean NoSchedule?)",
+            "taints[0].effect: invalid value \"NoShedule\"; expected one of NoSchedule, PreferNoSchedule, NoExecute (did you mean NoSchedule?)",
         ),
         (
             "TAINTS",
@@ -173,7 +174,7 @@ fn a_short_form_that_says_too_little_is_refused_by_its_place() {
             "[disk]",
             "machine.kubelet.nodeLabels: must be a mapping, but is a list",
         ),
-        ("LABELS", "[a=b, a=c]", "nodeLabels.a: is written twice"),
+        ("LABELS", "[a=b, a=c]", "nodeLabels.a: duplicate key"),
         (
             "DNS",
             "'false'",
@@ -183,12 +184,12 @@ fn a_short_form_that_says_too_little_is_refused_by_its_place() {
         (
             "SWAP",
             "true",
-            "machine.swap.size: is not the size of a disk",
+            "machine.swap.size: is not a valid disk size",
         ),
         (
             "ROUTES",
             "[{to: default}]",
-            "is a default route without a gateway",
+            "a default route needs a gateway",
         ),
     ] {
         let found = worker(&[(field, value)]).unwrap_err();
@@ -216,7 +217,7 @@ fn a_minor_alone_takes_any_patch_of_the_image_and_no_registry() {
     assert!(wants("v1.37.3", "v1.37.3") && !wants("v1.37.3", "v1.37.4"));
     let refused = with("v1.37", "\n  image: registry.example/k8s").unwrap_err();
     assert!(
-        refused.contains("names no patch") && refused.contains("v1.37.3"),
+        refused.contains("must include the patch version") && refused.contains("v1.37.3"),
         "{refused}"
     );
     for wrong in ["v1.", "v1.19", "1.37", "v1.x", "v1.037"] {

@@ -1,4 +1,4 @@
-//! Single values: what each type takes, what it says to the rest.
+//! Checks which strings the config's value types accept and reject.
 
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
@@ -56,7 +56,7 @@ fn versions() {
     assert!(older < newer && newer.at_least(21) && !older.at_least(21));
 }
 
-/// What configs ask for by default is what the image is built with.
+/// The default Kubernetes version of a config must be the version that the OS image is built with.
 #[test]
 fn the_newest_supported_version_is_the_images() {
     let modules = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -1,4 +1,5 @@
-//! What people's files say that machines cannot take as it is: what is carried over, and what is told of the rest.
+//! Checks kubeadm and Talos settings that cannot be imported unchanged: what is carried over, and
+//! what is reported about the rest.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 mod support;
@@ -7,7 +8,8 @@ use machine_config::{MachineConfig, read};
 use machine_import::{Imported, Refused, Words, kubeadm, talos};
 use support::{source, words};
 
-/// One control plane machine of kubeadm's, with more in its `ClusterConfiguration`.
+/// Returns kubeadm documents for one control plane, with `more` appended to the
+/// `ClusterConfiguration`.
 fn of_kubeadm(more: &str) -> String {
     format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\nnodeRegistration: {{name: cp1}}\n\
@@ -16,7 +18,8 @@ fn of_kubeadm(more: &str) -> String {
     )
 }
 
-/// One control plane machine of Talos', with more in both parts.
+/// Returns a Talos config for one control plane, with extra text in its `machine` and `cluster`
+/// sections.
 fn of_talos(machine: &str, cluster: &str) -> String {
     format!(
         "machine:\n  type: controlplane\n  network: {{hostname: cp1}}\n{machine}\ncluster:\n  clusterName: home\n  \
@@ -44,29 +47,30 @@ fn made(import: Import, text: &str) -> (MachineConfig, String, String) {
     (config, said, made.config)
 }
 
-/// Input, what the config has, what it has not, and what is told.
+/// Imports `text`, and checks that the config contains each fragment of `has` and none of `lacks`,
+/// and that the report contains each fragment of `reported`.
 #[track_caller]
 fn becomes(import: Import, text: &str, has: &[&str], lacks: &[&str], told: &[&str]) {
     let (_, said, config) = made(import, text);
     for part in has {
-        assert!(config.contains(part), "no {part:?}\n{config}\n{said}");
+        assert!(config.contains(part), "the config lacks {part:?}\n{config}\n{said}");
     }
     for part in lacks {
-        assert!(!config.contains(part), "has {part:?}\n{config}\n{said}");
+        assert!(!config.contains(part), "the config must not contain {part:?}\n{config}\n{said}");
     }
     for part in told {
-        assert!(said.contains(part), "not told: {part:?}\n{said}");
+        assert!(said.contains(part), "the report lacks {part:?}\n{said}");
     }
 }
 
 #[track_caller]
 fn refused(import: Import, text: &str, told: &[&str]) {
     let Err(refused) = import(&[source("in.yaml", text)], &words("")) else {
-        panic!("is accepted:\n{text}");
+        panic!("the import succeeded, but must fail:\n{text}");
     };
     let said = refusal(&refused);
     for part in told {
-        assert!(said.contains(part), "not told: {part:?}\n{said}");
+        assert!(said.contains(part), "the errors lack {part:?}\n{said}");
     }
 }
 
@@ -78,7 +82,7 @@ fn pods_ask_only_whom_the_cluster_has_for_names() {
                 "---\napiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nclusterDNS: [{addresses}]\n"
             )
     };
-    let told = ["10.43.0.10 is not in the service range 10.96.0.0/12"];
+    let told = ["10.43.0.10 is not in the service subnet 10.96.0.0/12"];
     becomes(kubeadm, &kubelet("10.43.0.10"), &[], &["clusterDNS"], &told);
     becomes(kubeadm, &kubelet("10.96.0.10"), &[], &["clusterDNS"], &[]);
     for kept in ["169.254.20.10", "10.96.0.53"] {
@@ -92,7 +96,7 @@ fn pods_ask_only_whom_the_cluster_has_for_names() {
         &dual,
         &[],
         &["clusterDNS"],
-        &["the first service range alone"],
+        &["only in the first service subnet"],
     );
     let both = kubelet("169.254.20.10, 10.43.0.10");
     becomes(kubeadm, &both, &["169.254.20.10"], &["10.43.0.10"], &told);
@@ -118,14 +122,14 @@ fn arguments_half_moved_to_the_newer_version_are_read() {
         &["6m0s"],
         &[
             "has no name and value",
-            "timeoutForControlPlane: gives way to what timeouts says",
+            "timeoutForControlPlane: is overridden by the value in timeouts",
         ],
     );
     let none = "apiServer: {extraArgs: [{name: profiling}]}\n";
     refused(
         kubeadm,
         &of_kubeadm(none),
-        &["write its name and its value"],
+        &["set the name and value fields"],
     );
 }
 
@@ -136,7 +140,7 @@ fn kubeadms_documents_inside_of_others_are_pointed_at() {
     refused(
         kubeadm,
         inside,
-        &["is for cloud-init", "the content of its write_files"],
+        &["is a cloud-init config", "save the kubeadm config from the cloud-init write_files entry"],
     );
 }
 
@@ -160,10 +164,10 @@ fn a_bad_word_does_not_take_its_list_with_it() {
             "authorization-mode",
         ],
         &[
-            "AlwaysPullImages keeps",
+            "AlwaysPullImages prevents",
             "gate AdvancedAuditing",
             "gate NoSuchGate",
-            "others stay",
+            "the other values in the list are imported",
         ],
     );
 }
@@ -187,14 +191,14 @@ fn what_a_program_writes_is_not_brought() {
         &audit("Directory", "/var/log/audit"),
         &kept,
         &[],
-        &["is made where it is missing"],
+        &["is created if it is missing"],
     );
     becomes(
         kubeadm,
         &audit("File", "/var/log/audit/audit.log"),
         &kept,
         &[],
-        &["is made where it is missing"],
+        &["is created if it is missing"],
     );
     let (_, said, _) = made(kubeadm, &audit("Directory", "/var/log/audit"));
     assert!(!said.contains("--file"), "{said}");
@@ -226,7 +230,7 @@ fn volumes_that_no_pod_starts_with_are_left() {
             &volume(name, "/var/lib/mine"),
             &[&own],
             &[],
-            &["the agent has a volume"],
+            &["the agent already has a volume"],
         );
     }
     becomes(
@@ -234,7 +238,7 @@ fn volumes_that_no_pod_starts_with_are_left() {
         &volume("ca-certs", "/etc/ssl/certs"),
         &[],
         &["extraVolumes"],
-        &["mounts a volume of its own"],
+        &["already mounts a volume at this path"],
     );
 }
 
@@ -276,7 +280,7 @@ fn files_of_programs_may_be_documents_of_the_input() {
         &text,
         &has,
         &["scheduler.yaml"],
-        &["the input has its KubeSchedulerConfiguration"],
+        &["the KubeSchedulerConfiguration document in the input is used"],
     );
 }
 
@@ -292,7 +296,7 @@ fn a_card_that_nobody_can_name_is_no_machine_without_a_network() {
     refused(
         talos,
         &interfaces("hardwareAddr: \"00:50:56:*\"", fixed),
-        &["in.yaml:3:", "is not known here", "hardwareAddr"],
+        &["in.yaml:3:", "this NIC selector is not supported", "hardwareAddr"],
     );
     let both = "driver: virtio_net, hardwareAddr: \"52:54:00:12:34:56\"";
     let has = ["hardwareAddress: \"52:54:00:12:34:56\"", "10.5.0.11/24"];
@@ -333,7 +337,7 @@ fn what_pods_have_of_a_card_costs_no_machine_its_network() {
             "virtualIP:\n    address: \"10.9.0.10\"",
         ],
         &[],
-        &["is a further address"],
+        &["is an additional virtual IP"],
     );
 }
 
@@ -350,7 +354,7 @@ fn a_machine_is_what_its_type_says() {
     refused(
         talos,
         &of("control-plane"),
-        &["write controlplane or worker"],
+        &["use controlplane or worker"],
     );
     refused(
         talos,
@@ -394,9 +398,9 @@ fn talos_settings_come_along_or_are_told_of() {
         ],
         &["10.0.0.3"],
         &[
-            "!10.0.0.3/32 takes addresses out",
-            "time.disabled: the clock",
-            "time.bootTimeout: a boot",
+            "!10.0.0.3/32 excludes a subnet",
+            "time.disabled: time sync cannot be disabled",
+            "time.bootTimeout: booting does not wait",
             "diskSelector.type: disks",
             "diskSelector.busPath: disks",
             "machine.containerd.extraConfig",
@@ -431,7 +435,7 @@ fn a_config_of_our_own_is_not_imported() {
         refused(
             import,
             own,
-            &["is machined's own already", "machinectl validate"],
+            &["is already a machined config", "machinectl validate"],
         );
     }
 }

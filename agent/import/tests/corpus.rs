@@ -1,6 +1,7 @@
-//! What becomes of kubeadm's documents, and in which words.
+//! Checks the configs and reports that the importer produces for the corpus of kubeadm and Talos
+//! documents.
 //!
-//! `UPDATE=1` rewrites the expected answers; read the difference before committing it.
+//! `UPDATE=1` rewrites the expected output; review the diff before committing it.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 mod support;
@@ -11,12 +12,12 @@ use machine_config::{Role, read};
 use machine_import::{Imported, Refused, Words, kubeadm, talos};
 use support::{documents, imported, source, words};
 
-/// Compares with a file beside the input, or rewrites it.
+/// Compares `actual` with a golden file, or rewrites the file if `UPDATE` is set.
 fn expect(path: &Path, actual: &str) {
     if std::env::var_os("UPDATE").is_some() {
         #[allow(
             clippy::disallowed_methods,
-            reason = "an expected answer, rewritten on demand"
+            reason = "rewrites a golden file on request"
         )]
         std::fs::write(path, actual).unwrap();
     }
@@ -28,7 +29,7 @@ fn expect(path: &Path, actual: &str) {
     );
 }
 
-/// What is said of the rest of the input.
+/// Formats the skipped settings and the notes as YAML comments.
 fn told(made: &Imported) -> String {
     let left = made.left.iter().map(|finding| format!("# {finding}\n"));
     let notes = made.notes.iter().map(|one| format!("# note: {one}\n"));
@@ -75,14 +76,14 @@ fn talos_configs_become_these() {
         source("b", "machine: {type: worker, token: b}\n"),
     ];
     let refused = listed(&talos(&twice, &words("")).unwrap_err());
-    assert!(refused.contains("a run imports one machine"), "{refused}");
+    assert!(refused.contains("import one machine at a time"), "{refused}");
 }
 
 #[test]
 fn what_makes_no_sense_is_refused_in_these_words() {
     for path in documents("refused") {
         let Err(refused) = imported(&path) else {
-            panic!("{} is accepted", path.display());
+            panic!("{} was accepted, but must be rejected", path.display());
         };
         expect(&path.with_extension("problems"), &listed(&refused));
     }

@@ -1,4 +1,5 @@
-//! Which machine kubeadm's documents make, and how it finds its cluster.
+//! Checks which machine and role the importer derives from kubeadm documents, and how that machine
+//! reaches its cluster.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 mod support;
@@ -10,17 +11,18 @@ use support::{lines, machine, made, newest, source};
 
 #[test]
 fn an_endpoint_leads_to_somebody() {
-    // What listened there beside kubeadm's API server does not come along.
+    // The local proxy that listened on this port next to kubeadm's API server is not imported.
     for endpoint in ["127.0.0.1:5443", "localhost:8443", "'[::1]:8443'"] {
         let text = machine("", "").replace("api.example", endpoint);
         let refused = kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
         let told = lines(&refused.problems);
         assert!(
-            told.contains("which always listens on 6443 (say --endpoint"),
+            told.contains("which always listens on port 6443 (pass --endpoint"),
             "{told}"
         );
     }
-    // A machine alone is its cluster's endpoint, however it says its address.
+    // Without `controlPlaneEndpoint`, the machine's own address is the endpoint, even if only
+    // `node-ip` specifies it.
     let text = machine("kubeletExtraArgs: {node-ip: 10.0.0.10}", "")
         .replace("controlPlaneEndpoint: api.example\n", "");
     let (config, _) = made(&text, &newest());
@@ -46,7 +48,8 @@ fn a_cluster_begins_without_a_document_of_its_first_machine() {
         told.contains("JoinConfiguration: is for machines that join"),
         "{told}"
     );
-    // Alone it is a worker's.
+    // On its own, this `JoinConfiguration` describes a worker, which conflicts with the requested
+    // role.
     kubeadm(&[source("in.yaml", join)], &first).unwrap_err();
 }
 
@@ -63,7 +66,7 @@ fn whoever_comes_later_needs_no_document_of_its_own() {
         like: Some(("lab/cp1.yaml".to_owned(), Secret::new(first.clone()))),
         ..newest()
     };
-    // Each has the cluster's endpoint, and no address of the first one's.
+    // Each additional machine gets the cluster's endpoint, but not the first machine's node IP.
     for (hostname, role) in [("cp2", None), ("w1", Some(Role::Worker))] {
         let (config, told) = made(&text, &later(hostname, role));
         assert!(config.contains("\"10.0.0.10:6443\""), "{config}");
@@ -89,8 +92,8 @@ fn a_worker_waits_for_no_control_plane_of_its_own() {
 fn objects_beside_kubeadms_documents_are_read_over() {
     let object = "apiVersion: apps.example/v1\nkind: Cluster\nmetadata: {name: a}\n";
     let (_, told) = made(&format!("{object}---\n{}", machine("", "")), &newest());
-    assert!(told.contains("is an object of Kubernetes"), "{told}");
-    // Alone it is what somebody wanted to import.
+    assert!(told.contains("is a Kubernetes object"), "{told}");
+    // If the object is the only document, the user meant to import it, so the import fails.
     kubeadm(&[source("in.yaml", object)], &newest()).unwrap_err();
 }
 
@@ -99,5 +102,5 @@ fn no_cloud_is_inside_kubelet() {
     let text = machine("kubeletExtraArgs: {cloud-provider: aws}", "");
     let (config, told) = made(&text, &newest());
     assert!(!config.contains("cloud-provider"), "{config}");
-    assert!(told.contains("a cloud controller manager"), "{told}");
+    assert!(told.contains("a separate cloud controller manager"), "{told}");
 }

@@ -1,4 +1,5 @@
-//! What kubeadm's documents mean where they say it in an older or another way than machines are told.
+//! Checks how the importer translates kubeadm settings that are outdated or expressed differently
+//! than in a machine config.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 mod support;
@@ -11,7 +12,8 @@ fn the_taint_of_the_role_is_the_one_of_its_time() {
     let taint = |effect: &str| {
         format!("taints: [{{key: node-role.kubernetes.io/master, effect: {effect}}}]")
     };
-    // What kubeadm 1.18 prints is no wish of anybody's, and CoreDNS bears the newer taint alone.
+    // kubeadm 1.18 prints this taint by default, so the user did not choose it. CoreDNS tolerates
+    // only the newer taint.
     for version in [
         "kubernetesVersion: v1.18.0",
         "kubernetesVersion: stable-1.21",
@@ -20,7 +22,7 @@ fn the_taint_of_the_role_is_the_one_of_its_time() {
         let (config, told) = made(&machine(&taint("NoSchedule"), version), &newest());
         assert!(!config.contains("taints"), "{version}: {config}");
         assert!(!config.contains("allowScheduling"), "{version}: {config}");
-        let name = "the role's own taint, which is node-role.kubernetes.io/control-plane here";
+        let name = "the default control plane taint, which the machine gets as node-role.kubernetes.io/control-plane";
         assert!(told.contains(name), "{version}: {told}");
     }
     let both = "taints: [{key: node-role.kubernetes.io/master, effect: NoSchedule}, \
@@ -30,7 +32,7 @@ fn the_taint_of_the_role_is_the_one_of_its_time() {
         config.contains("mine") && !config.contains("node-role"),
         "{config}"
     );
-    // Who wrote it later meant it.
+    // With a newer Kubernetes version or another effect, the taint is deliberate and is kept.
     let later = machine(&taint("NoSchedule"), "kubernetesVersion: v1.33.1");
     let softer = machine(&taint("PreferNoSchedule"), "kubernetesVersion: v1.18.0");
     for text in [later, softer] {
@@ -55,7 +57,7 @@ fn names_in_a_list_have_no_spaces() {
         assert!(config.contains(value), "{config}");
     }
     assert_eq!(
-        told.matches("is written with commas alone").count(),
+        told.matches("is imported without the spaces around commas").count(),
         2,
         "{told}"
     );
@@ -79,14 +81,14 @@ fn ranges_are_where_somebody_says_them() {
     );
     assert!(config.contains("podSubnet: \"10.40.0.0/16\""), "{config}");
     assert!(
-        told.contains("--cluster-cidr is set by the agent"),
+        told.contains("--cluster-cidr is managed by the agent"),
         "{told}"
     );
     let proxy = "---\napiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\nclusterCIDR: 10.50.0.0/16";
     let (config, _) = said(proxy);
     assert!(config.contains("podSubnet: \"10.50.0.0/16\""), "{config}");
     assert!(!config.contains("clusterCIDR"), "{config}");
-    // Pods have addresses of the families that services have.
+    // The default pod subnets have the same IP families as the service subnets.
     let (config, _) = said("networking: {serviceSubnet: \"fd00:20::/112\"}");
     assert!(
         config.contains("podSubnet: \"fd00:10:244::/56\""),
@@ -106,7 +108,7 @@ fn a_range_of_the_command_line_goes_before_the_file() {
     let refused = kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
     let told = lines(&refused.problems);
     assert!(
-        told.contains("smaller than one node's part") && told.contains("say --pod-subnet"),
+        told.contains("smaller than the /20 that each node gets") && told.contains("pass --pod-subnet"),
         "{told}"
     );
     let words = Words {
@@ -116,7 +118,7 @@ fn a_range_of_the_command_line_goes_before_the_file() {
     let (config, told) = made(&text, &words);
     assert!(config.contains("podSubnet: \"10.244.0.0/16\""), "{config}");
     assert!(
-        told.contains("networking.podSubnet: gives way to --pod-subnet"),
+        told.contains("networking.podSubnet: is overridden by --pod-subnet"),
         "{told}"
     );
 }
@@ -130,7 +132,7 @@ fn what_a_program_reads_over_is_told() {
     for part in ["metadata", "maxPod", "annotations"] {
         assert!(!config.contains(part), "{part}: {config}");
         assert!(
-            told.contains(&format!("Configuration.{part}: is no field of kube")),
+            told.contains(&format!("Configuration.{part}: is not a kube")),
             "{part}: {told}"
         );
     }
@@ -146,7 +148,7 @@ fn a_field_of_another_document_is_told_where_it_belongs() {
     .replace("\n---", "\ncontrolPlaneEndpoint: other.example\n---");
     let (config, told) = made(&text, &newest());
     assert!(config.contains("api.example:6443"), "{config}");
-    let place = "InitConfiguration.controlPlaneEndpoint: is a field of ClusterConfiguration: kubeadm reads over it here (move it there)";
+    let place = "InitConfiguration.controlPlaneEndpoint: is a field of ClusterConfiguration, and kubeadm ignores it at this position (move the field to that document)";
     assert!(told.contains(place), "{told}");
     assert!(
         told.contains("ClusterConfiguration.nodeRegistration: is a field of InitConfiguration"),
@@ -154,7 +156,7 @@ fn a_field_of_another_document_is_told_where_it_belongs() {
     );
     assert!(
         !told.contains("ECDSA"),
-        "machines' keys are ECDSA anyway: {told}"
+        "machines always use ECDSA keys, so the gate must not be reported: {told}"
     );
 }
 
@@ -171,11 +173,11 @@ fn every_word_of_a_list_that_goes_is_told() {
     for part in [
         "gate TTLAfterFinished",
         "gate RemoveSelfLink",
-        "authorization.mode: is no mode of the kubelet's",
+        "authorization.mode: is not a valid kubelet authorization mode",
     ] {
         assert!(told.contains(part), "{told}");
     }
-    assert!(!told.contains("others stay"), "{told}");
+    assert!(!told.contains("the other values in the list are imported"), "{told}");
 }
 
 #[test]
@@ -190,11 +192,11 @@ fn ranges_end_where_their_prefix_does() {
         assert!(config.contains(range), "{config}");
     }
     assert!(
-        told.contains("networking.podSubnet: is written 10.200.0.0/20 here"),
+        told.contains("networking.podSubnet: is imported as 10.200.0.0/20"),
         "{told}"
     );
     assert!(!told.contains("cluster-cidr"), "{told}");
-    // Nobody knows what 010 was meant to be.
+    // The octet 010 is ambiguous: it could be octal or decimal.
     let text = machine("", "networking: {podSubnet: 010.1.0.0/16}");
     kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
 }
@@ -212,7 +214,7 @@ fn pods_make_room_for_machines() {
         let refused = kubeadm(&[source("in.yaml", &text)], &words).unwrap_err();
         let told = lines(&refused.problems);
         assert!(
-            told.contains("or say --pod-subnet") && !told.contains("say --endpoint"),
+            told.contains("or pass --pod-subnet") && !told.contains("pass --endpoint"),
             "{told}"
         );
     }
@@ -220,7 +222,7 @@ fn pods_make_room_for_machines() {
         pod_subnet: Some("10.244.0.0/16".to_owned()),
         ..newest()
     };
-    // Of the family that it leaves out pods have the built-in network's range.
+    // For the IP family that the option omits, pods get the built-in network's default subnet.
     let (config, _) = made(&text, &words);
     assert!(
         config.contains("podSubnet: \"10.244.0.0/16,fd00:10:244::/56\""),
@@ -235,7 +237,7 @@ fn an_etcd_that_anybody_may_ask_is_refused_once() {
     let refused = kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
     let told = lines(&refused.problems);
     assert!(
-        told.lines().count() == 1 && told.contains("or remove external"),
+        told.lines().count() == 1 && told.contains("or remove etcd.external"),
         "{told}"
     );
 }
@@ -252,16 +254,16 @@ fn of_a_key_that_is_there_twice_the_last_counts() {
         !config.contains("first") && !config.contains("10.1.0.0/16"),
         "{config}"
     );
-    let line = "in.yaml:8:1 clusterName: is written again on line 10, and kubeadm reads that alone";
+    let line = "in.yaml:8:1 clusterName: is repeated on line 10, and kubeadm uses only that last value";
     assert!(told.contains(line), "{told}");
     assert!(
-        told.contains("networking.podSubnet: is written again"),
+        told.contains("networking.podSubnet: is repeated on line"),
         "{told}"
     );
-    // Two documents that nothing parts are the last of them.
+    // Two documents without a `---` between them are read as a single document of the last kind.
     let text = machine("", "").replace("\n---\n", "\n");
     let refused = kubeadm(&[source("in.yaml", &text)], &newest()).unwrap_err();
-    assert!(lines(&refused.problems).contains("the machine's name is not said"));
+    assert!(lines(&refused.problems).contains("the machine's hostname is not set"));
 }
 
 #[test]
@@ -271,7 +273,7 @@ fn a_programs_document_with_kubeadms_version_is_read_over() {
     let (config, told) = made(&machine("", kubelet), &newest());
     assert!(!config.contains("maxPods"), "{config}");
     assert!(
-        told.contains("with it (write kubelet.config.k8s.io/v1beta1)"),
+        told.contains("that uses it (change apiVersion to kubelet.config.k8s.io/v1beta1)"),
         "{told}"
     );
 }
@@ -286,7 +288,7 @@ fn a_field_without_its_indentation_is_told_where_it_belongs() {
         "{config}"
     );
     for place in [
-        "ClusterConfiguration.podSubnet: is a field of networking: kubeadm reads over it here (indent it",
+        "ClusterConfiguration.podSubnet: is a field of networking, and kubeadm ignores it at this position (indent the field",
         "InitConfiguration.advertiseAddress: is a field of localAPIEndpoint",
     ] {
         assert!(told.contains(place), "{told}");
@@ -304,7 +306,7 @@ fn what_a_program_only_reads_is_of_the_old_machine() {
         let (config, told) = made(&machine("", &volume(path)), &newest());
         assert!(!config.contains("extraVolumes"), "{config}");
         assert!(
-            told.contains("extraVolumes[0]: is a file or folder of the old machine"),
+            told.contains("extraVolumes[0]: mounts a file or directory that exists only on the original machine"),
             "{told}"
         );
     }
@@ -344,8 +346,8 @@ fn what_is_wrong_with_a_word_is_told_of_that_word() {
     }
     for fault in [
         "enable-admission-plugins: PodSecurityPolicy no longer exists",
-        "enable-admission-plugins: AlwaysPullImages keeps",
-        "enable-admission-plugins: Oops is no admission plugin",
+        "enable-admission-plugins: AlwaysPullImages prevents",
+        "enable-admission-plugins: Oops is not a known admission plugin",
     ] {
         assert!(told.contains(fault), "{told}");
     }
@@ -379,7 +381,7 @@ fn a_folder_goes_with_the_one_file_that_is_read_in_it() {
     );
     let (config, told) = made(&machine("", &cluster), &newest());
     assert!(!config.contains("extraVolumes"), "{config}");
-    assert!(told.contains("for --authentication-config alone"), "{told}");
-    // kubeadm mounts nothing for etcd.
-    assert!(told.contains("is no field of kubeadm's"), "{told}");
+    assert!(told.contains("only for --authentication-config"), "{told}");
+    // kubeadm has no `extraVolumes` field for etcd.
+    assert!(told.contains("is not a known kubeadm field"), "{told}");
 }

@@ -1,4 +1,5 @@
-//! Nothing of kubeadm's documents gets lost silently, and no input panics.
+//! Property tests: the importer never silently drops a value of a kubeadm document, and no input
+//! makes it panic.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 mod support;
@@ -11,7 +12,8 @@ use proptest::prelude::*;
 use serde_json::{Map, Value};
 use support::{documents, source, words};
 
-/// Parts of documents, by kind. `$` becomes a word, `%` a number, that nothing else has.
+/// Fragments of documents, by kind. Each `$` is replaced with a unique word, and each `%` with a
+/// unique number.
 #[rustfmt::skip]
 const PARTS: &[(&str, &str)] = &[
     ("Init", r#"{"bootstrapTokens":[{"token":"$","description":"$","ttl":"$","groups":["$"]}]}"#),
@@ -61,10 +63,10 @@ const PARTS: &[(&str, &str)] = &[
     ("Proxy", r#"{"conntrack":{"min":"%"},"nodePortAddresses":["$"],"clusterCIDR":"$"}"#),
 ];
 
-/// Words of one choice, which say nothing by themselves.
+/// Fixed values that are not unique, so finding them in the config would prove nothing.
 const PLAIN: [&str; 3] = ["NoExecute", "File", "v1.33.0"];
 
-/// Gives each `$` and `%` a value of its own.
+/// Replaces each `$` and `%` with a unique value.
 fn distinct(value: &Value, next: &mut u32) -> Value {
     let mut number = || {
         *next += 1;
@@ -108,7 +110,7 @@ fn count(value: &Value) -> usize {
     }
 }
 
-/// The nth mapping of a document, to put an unknown field into.
+/// Returns the nth mapping of a document, so that an unknown field can be inserted into it.
 fn mapping(value: &mut Value, nth: usize) -> Option<&mut Map<String, Value>> {
     let mut nth = nth;
     if nth == 0 && value.is_object() {
@@ -173,7 +175,8 @@ fn stream(chosen: &[bool], unknown: &[(u8, usize)]) -> Vec<(String, Value)> {
                 let value: Value = serde_json::from_str(value).unwrap();
                 let value = distinct(&value, &mut next);
                 let all = count(&document);
-                // Where any name is a known one, only text is a value.
+                // Skip mappings with free-form keys: no key is unknown there, and only scalar
+                // values are valid.
                 next += 1;
                 let name = format!("odd{next}");
                 if let Some(fields) = mapping(&mut document, nth % all)
@@ -192,7 +195,8 @@ fn stream(chosen: &[bool], unknown: &[(u8, usize)]) -> Vec<(String, Value)> {
         .collect()
 }
 
-/// Every single value, its path, and what must be seen of it if it was carried over.
+/// Collects the path of every scalar, and the text that the config must contain if the scalar was
+/// imported.
 fn leaves(value: &Value, path: String, key: &str, found: &mut Vec<(String, String)>) {
     match value {
         Value::Object(fields) => {
@@ -213,7 +217,8 @@ fn leaves(value: &Value, path: String, key: &str, found: &mut Vec<(String, Strin
         }
         Value::String(text) if PLAIN.contains(&text.as_str()) => {}
         Value::String(text) => {
-            // What is not a word of its own is carried over whole.
+            // If the value has a unique number, search for that number. Any other value must appear
+            // in full.
             let own = text.find(|c: char| c.is_ascii_digit());
             let own = own.filter(|_| text.contains("10") && !text.contains("10."));
             let number = own.map(|at| {
@@ -273,7 +278,7 @@ words("# words: endpoint=api.example hostname=cp1")
         };
         prop_assert!(read(imported.config.as_bytes()).is_ok());
         let lost = lost(&documents, &imported);
-        prop_assert!(lost.is_empty(), "lost: {lost:#?}\n{text}\n{}", imported.config);
+        prop_assert!(lost.is_empty(), "values neither imported nor reported: {lost:#?}\n{text}\n{}", imported.config);
     }
 }
 
@@ -284,7 +289,7 @@ static CORPUS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     all.map(|path| std::fs::read(path).unwrap()).collect()
 });
 
-/// One thing that goes wrong with a text.
+/// Returns the input with one corruption applied.
 fn damaged(bytes: &[u8], kind: u8, at: usize, with: u8) -> Vec<u8> {
     let mut lines: Vec<Vec<u8>> = bytes.split(|b| *b == b'\n').map(<[u8]>::to_vec).collect();
     let line = at % lines.len();
@@ -338,6 +343,6 @@ proptest! {
     #[test]
     fn any_text_is_imported_or_refused(text in "(apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\n)?\\PC{0,200}") {
         let outcome = kubeadm(&[source("in.yaml", &text)], &words(""));
-        prop_assert!(outcome.is_err(), "no machine is named");
+        prop_assert!(outcome.is_err(), "the import must fail, because the input has no hostname");
     }
 }

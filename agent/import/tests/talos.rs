@@ -1,4 +1,5 @@
-//! What Talos' documents say together: selectors with several conditions, patches, and settings that are elsewhere here.
+//! Checks the import of multi-document Talos configs: selectors with several conditions, patches,
+//! and settings that move to another field.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 mod support;
@@ -8,7 +9,8 @@ use machine_config::{read, read_secrets};
 use machine_import::{Credentials, talos};
 use support::{lines, source, words};
 
-/// A control plane machine, as newer releases write it, with further documents.
+/// Returns a control plane config in the multi-document format of newer Talos releases, followed by
+/// `documents`.
 fn with(documents: &str) -> String {
     format!(
         "version: v1alpha1\nmachine: {{type: controlplane}}\n\
@@ -23,7 +25,8 @@ fn document(kind: &str, fields: &str) -> String {
 
 type Made = Result<(String, String, Credentials), String>;
 
-/// The config, what is told, and what belongs into secrets; or why it is refused.
+/// Returns the config, the report and the credentials for the secrets, or the errors if the import
+/// fails.
 fn import(files: &[&str]) -> Made {
     let names = ["a.yaml", "b.yaml", "c.yaml"];
     let sources: Vec<_> = names
@@ -41,13 +44,13 @@ fn import(files: &[&str]) -> Made {
 fn becomes(files: &[&str], has: &[&str], lacks: &[&str], says: &[&str]) {
     let (config, told, _) = import(files).unwrap();
     for part in has {
-        assert!(config.contains(part), "no {part:?}\n{config}\n{told}");
+        assert!(config.contains(part), "the config lacks {part:?}\n{config}\n{told}");
     }
     for part in lacks {
-        assert!(!config.contains(part), "has {part:?}\n{config}\n{told}");
+        assert!(!config.contains(part), "the config must not contain {part:?}\n{config}\n{told}");
     }
     for part in says {
-        assert!(told.contains(part), "not told: {part:?}\n{told}");
+        assert!(told.contains(part), "the report lacks {part:?}\n{told}");
     }
 }
 
@@ -55,7 +58,7 @@ fn becomes(files: &[&str], has: &[&str], lacks: &[&str], says: &[&str]) {
 fn refused(files: &[&str], says: &[&str]) {
     let told = import(files).unwrap_err();
     for part in says {
-        assert!(told.contains(part), "not told: {part:?}\n{told}");
+        assert!(told.contains(part), "the errors lack {part:?}\n{told}");
     }
 }
 
@@ -77,7 +80,7 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
     ] {
         refused(
             &[&chosen("ring0", condition)],
-            &["chosen in a way that is not known"],
+            &["whose selector expression is not supported"],
         );
     }
     let whole = r#"link.driver == "igc" && mac(link.permanent_addr) == "58:47:ca:00:00:01""#;
@@ -85,7 +88,7 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
         &[&chosen("ring0", whole)],
         &["hardwareAddress: \"58:47:ca:00:00:01\""],
         &["igc"],
-        &["link.driver is not asked"],
+        &["the condition link.driver is ignored"],
     );
     becomes(
         &[&chosen("ring0", r#"link.driver == "igc""#)],
@@ -93,10 +96,11 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
         &[],
         &[],
     );
-    // No card is called so: it is the first by address.
+    // With a numbered alias, `ring0` is not a NIC's name: it means the first matching NIC in MAC
+    // address order.
     refused(
         &[&chosen("ring%d", r#"link.driver == "igc""#)],
-        &["one of the cards ring%d"],
+        &["uses the numbered alias ring%d"],
     );
 
     let selected = |selector: &str| {
@@ -115,7 +119,7 @@ fn a_card_that_two_conditions_choose_is_not_every_card_of_one() {
     ] {
         refused(
             &[&selected(selector)],
-            &["chooses a card in a way that is not known"],
+            &["this NIC selector is not supported"],
         );
     }
     for selector in ["physical: true", "busPath: \"0*\""] {
@@ -132,7 +136,7 @@ fn a_card_between_neighbours_costs_no_machine_its_config() {
         &[&text],
         &[],
         &["169.254", "thunderbolt"],
-        &["not known here"],
+        &["whose selector expression is not supported"],
     );
 }
 
@@ -140,7 +144,7 @@ fn a_card_between_neighbours_costs_no_machine_its_config() {
 fn the_loopback_interface_is_nobodys_to_write() {
     let link = "name: lo\naddresses: [{address: 169.254.116.108/32}]";
     let text = with(&document("LinkConfig", link));
-    becomes(&[&text], &[], &["169.254"], &["the machine's own"]);
+    becomes(&[&text], &[], &["169.254"], &["the loopback interface lo cannot be configured"]);
 }
 
 #[test]
@@ -169,7 +173,7 @@ fn what_a_patch_deletes_is_not_made() {
         &[&with(&security)],
         &[],
         &["PodSecurity", "admission"],
-        &["takes KubeAdmissionControlConfig away"],
+        &["deletes KubeAdmissionControlConfig"],
     );
     let label =
         "labels: {node.kubernetes.io/exclude-from-external-load-balancers: {$patch: delete}}";
@@ -177,9 +181,10 @@ fn what_a_patch_deletes_is_not_made() {
         &[&with(&document("KubeNodeConfig", label))],
         &[],
         &["allowScheduling", "exclude-from"],
-        &["control plane machines have this label"],
+        &["control planes always have this label"],
     );
-    // Of what is there, in the same file and in the one before.
+    // The patch deletes an existing document, whether that is in the same file or in an earlier
+    // file.
     let there = document(
         "KubeAdmissionControlConfig",
         "name: PodSecurity\nconfiguration: {apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration}",
@@ -195,7 +200,7 @@ fn what_a_patch_deletes_is_not_made() {
     let odd = document("KubeNodeConfig", "labels: {$patch: remove}");
     refused(
         &[&with(&odd)],
-        &["is nothing that a patch does", "delete takes away"],
+        &["unknown $patch directive", "use delete to remove the value"],
     );
 }
 
@@ -247,9 +252,9 @@ cluster:
     ];
     let lacks = ["swappiness", "eth1", "10.244.0.0", "cp1"];
     becomes(&[CONFIG, patch], &has, &lacks, &[]);
-    // Whichever is named first.
+    // The order of the files does not matter.
     becomes(&[patch, CONFIG], &has, &lacks, &[]);
-    // What is wrong is told where it is written.
+    // An error points to the file and line that contain the invalid value.
     let wrong = "machine:\n  network:\n    nameservers: [nowhere]\n";
     refused(
         &[CONFIG, wrong],
@@ -262,7 +267,7 @@ cluster:
         &[],
         &["b.yaml:2:3 machine.frobnicate"],
     );
-    refused(&[CONFIG, CONFIG], &["a run imports one machine"]);
+    refused(&[CONFIG, CONFIG], &["import one machine at a time"]);
     let listed = "- {op: replace, path: /machine/network/hostname, value: cp2}\n";
     refused(
         &[CONFIG, listed],
@@ -335,7 +340,7 @@ fn bonds_gateways_and_rules_have_their_fields() {
         );
     }
 
-    // For pods' own networks.
+    // A VLAN without an address, as used for a secondary pod network, is imported too.
     let vlan = "name: eth0.68\nvlanID: 68\nparent: eth0";
     let text = with(
         &(document("LinkConfig", &FIXED.replace("ring0", "eth0")) + &document("VLANConfig", vlan)),
@@ -365,7 +370,7 @@ fn passwords_go_into_the_secrets_and_not_into_the_config() {
             "{config}\n{told}"
         );
     }
-    assert!(told.contains("proxy of the ClusterSecrets"), "{told}");
+    assert!(told.contains("under proxy in the ClusterSecrets"), "{told}");
 
     let new = generate::secrets(std::time::SystemTime::now()).unwrap();
     let mut secrets = read_secrets(new.expose().as_bytes()).unwrap();
@@ -377,13 +382,13 @@ fn passwords_go_into_the_secrets_and_not_into_the_config() {
         (proxy.username.as_str(), proxy.password.expose()),
         ("nodes", "S3cret%")
     );
-    // Here images are asked for by their own name.
+    // Credentials are keyed by the registry in the image name, not by the mirror's host.
     let hub = secrets.registries["docker.io"].user.as_ref().unwrap();
     assert_eq!(
         (hub.username.as_str(), hub.password.expose()),
         ("robot", "hidden1")
     );
-    // What secrets say already stays.
+    // Credentials that the secrets already contain are not overwritten.
     let mut again = secrets.clone();
     assert!(credentials.add_to(&mut again).is_empty() && again == secrets);
 }
@@ -424,7 +429,7 @@ fn cards_that_no_interface_names_ask_dhcp_as_before() {
         &[&interfaces("")],
         &["name: \"e*\"", "dhcp: true"],
         &[],
-        &["ask DHCP, as with Talos"],
+        &["use DHCP, as in Talos"],
     );
     becomes(
         &[&interfaces(", {interface: eth0, dhcp: true}")],
@@ -439,24 +444,24 @@ fn files_of_other_tools_are_named_for_what_they_are() {
     for (text, what) in [
         (
             "clusterName: a\ntalosVersion: v1.12.1\nnodes: []\ncluster: {}\n",
-            "talhelper's list",
+            "is a talhelper cluster config",
         ),
         (
             "cluster: {id: a}\ntrustdinfo: {token: b}\ncerts: {}\n",
-            "Talos cluster's secrets",
+            "is a Talos secrets bundle",
         ),
         (
             "machine:\n  type: {{ kind }}\n",
-            "is a template, and no YAML yet",
+            "is an unrendered template, not valid YAML",
         ),
         (
             "{% for node in nodes %}\nmachine: {}\n{% endfor %}\n",
-            "is a template, and no YAML yet",
+            "is an unrendered template, not valid YAML",
         ),
         ("#!/bin/sh\ntalosctl gen config\n", "is a script"),
         (
             "machine: {type: \"ENC[AES256_GCM,data:x]\"}\nsops: {mac: a}\n",
-            "is encrypted by SOPS",
+            "is encrypted with SOPS",
         ),
     ] {
         refused(&[text], &[what]);
@@ -497,7 +502,7 @@ fn patch_version_is_not_pinned() {
         "KubeletConfig",
         "image: ghcr.io/siderolabs/kubelet:v1.37.2",
     ));
-    becomes(&[&pinned], &minor, &[], &["becomes v1.37"]);
+    becomes(&[&pinned], &minor, &[], &["is imported as v1.37"]);
     becomes(&[&with("")], &minor, &[], &[]);
 }
 
@@ -525,8 +530,8 @@ fn gpu_worker_keeps_its_taint_and_is_told_what_is_missing() {
         &["taints:", "example.com/gpu", "nvme_tcp"],
         &["nvidia", "registerWithTaints"],
         &[
-            "nvidia_uvm is not among",
-            "use the folder /var/mnt/longhorn",
+            "nvidia_uvm is not in the OS image",
+            "use the directory /var/mnt/longhorn",
         ],
     );
 }

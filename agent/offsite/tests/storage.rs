@@ -1,9 +1,9 @@
-//! With a server that speaks S3.
+//! Tests backup uploads against a real S3-compatible server (versitygw).
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 #![allow(
     clippy::disallowed_methods,
     clippy::cast_possible_truncation,
-    reason = "a test's own files, with any bytes"
+    reason = "tests write their own temporary files, with arbitrary bytes"
 )]
 
 mod storage {
@@ -21,7 +21,7 @@ mod storage {
         const START: Duration = Duration::from_secs(60);
         const NOON: i64 = 1_800_000_000;
 
-        /// A server of its own on loopback, with one bucket.
+        /// A dedicated S3 server on loopback, with one bucket.
         struct Server {
             child: Child,
             port: u16,
@@ -45,10 +45,10 @@ mod storage {
                     .stdout(log.try_clone().unwrap())
                     .stderr(log)
                     .spawn()
-                    .expect("versitygw: run these tests by `just storage`");
+                    .expect("cannot start versitygw: run these tests with `just storage`");
                 let begun = Instant::now();
                 while TcpStream::connect(("127.0.0.1", port)).is_err() {
-                    assert!(begun.elapsed() < START, "versitygw does not listen");
+                    assert!(begun.elapsed() < START, "timed out waiting for versitygw to listen");
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 Self {
@@ -97,7 +97,8 @@ mod storage {
             }
         }
 
-        /// Beside the folder that this test is in.
+        /// Returns the path of the uploader binary, which is in the parent of this test binary's
+        /// directory.
         fn program() -> PathBuf {
             let own = std::env::current_exe().unwrap();
             own.ancestors().nth(2).unwrap().join("machined-offsite")
@@ -141,7 +142,7 @@ mod storage {
         fn copies_arrive_whole_the_oldest_go_and_others_stay() {
             let server = Server::start();
             let file = server.folder.path().join("copy");
-            // More than two parts.
+            // The file is larger than two parts of a multipart upload.
             let data: Vec<u8> = (0..40_000_000u32).map(|i| (i / 251) as u8).collect();
             std::fs::write(&file, &data).unwrap();
             let names = [0, 1, 2].map(|day| name(NOON + day * 86_400, "cp1"));
@@ -154,7 +155,7 @@ mod storage {
             std::fs::write(&file, "short").unwrap();
             sent(server.store(), &names[1], &file);
             sent(server.store(), &names[2], &file);
-            // Again, after a power cut before it was noted.
+            // Repeat the upload, as happens after a power failure before its success was recorded.
             sent(server.store(), &names[2], &file);
             let [_, second, third] = names.each_ref().map(|name| format!("{name}.db"));
             assert_eq!(server.names(), [second, third, "notes.db".to_owned()]);
@@ -175,7 +176,7 @@ mod storage {
             let why = refused(nowhere, &names[0], &file);
             assert!(why.contains("NoSuchBucket"), "{why}");
             let why = refused(server.store(), "../../x", &file);
-            assert!(why.contains("not what copies are called"), "{why}");
+            assert!(why.contains("is not a valid etcd backup name"), "{why}");
         }
 
         #[test]
@@ -199,7 +200,7 @@ mod storage {
             sent(store, &name, &file);
             let head = asked.join().unwrap();
             let line = format!("CONNECT 127.0.0.1:{} HTTP/1.1\r\n", server.port);
-            // nodes:p@ss
+            // The credentials are `nodes:p@ss` in base64.
             let user = "Proxy-Authorization: Basic bm9kZXM6cEBzcw==\r\n";
             assert!(head.starts_with(&line) && head.contains(user), "{head}");
             let there = std::fs::read(server.at(&format!("{name}.db.age"))).unwrap();
@@ -213,15 +214,16 @@ mod storage {
             }
         }
 
-        /// What the first one asks; all are led where they want to go.
+        /// Runs an HTTP CONNECT proxy that forwards every connection, and returns the headers of
+        /// the first request.
         fn through(proxy: &TcpListener) -> String {
             let mut first = None;
             proxy.set_nonblocking(true).unwrap();
             let mut quiet = Instant::now();
-            // Until nobody has come for a while.
+            // Stop when no client has connected for one second.
             while first.is_none() || quiet.elapsed() < Duration::from_secs(1) {
                 let Ok((mut client, _)) = proxy.accept() else {
-                    assert!(quiet.elapsed() < START, "nobody came to the proxy");
+                    assert!(quiet.elapsed() < START, "no client connected to the proxy");
                     std::thread::sleep(Duration::from_millis(5));
                     continue;
                 };

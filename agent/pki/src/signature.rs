@@ -182,7 +182,8 @@ mod tests {
             keys,
         };
         assert_eq!(good.by(&roots, 0, &none).unwrap(), b"manifest");
-        // By the next key too, so that those machines take it that know one of the two.
+        // A release may carry several signatures, so that a machine that knows only one of the keys
+        // accepts it during a key rotation.
         let both = [
             root.sign(b"other").as_ref(),
             next.sign(b"manifest").as_ref(),
@@ -197,7 +198,7 @@ mod tests {
             .is_ok()
         );
 
-        // A company's own signature stands beside the others.
+        // An organization can add its own signature to the existing signatures.
         let (company, company_pem) = pair(5);
         let added = [&good.signatures[..], company.sign(b"manifest").as_ref()].concat();
         let added = Signed {
@@ -212,7 +213,7 @@ mod tests {
             good.by(&stranger, 0, &none)
                 .unwrap_err()
                 .to_string()
-                .contains("no root")
+                .contains("not signed by a root key")
         );
         for damaged in [
             Signed {
@@ -233,7 +234,7 @@ mod tests {
                     .by(&roots, 0, &none)
                     .unwrap_err()
                     .to_string()
-                    .contains("changed after")
+                    .contains("modified after signing")
             );
         }
         let more = Signed {
@@ -242,7 +243,7 @@ mod tests {
         };
         assert!(
             more.by(&roots, 0, &none).is_err(),
-            "keys that nobody vouches for"
+            "a key list that no root key has signed must be rejected"
         );
         assert!(PublicKeys::read(b"").is_err());
         let short = "-----BEGIN PUBLIC KEY-----\nMCo=\n-----END PUBLIC KEY-----\n";

@@ -1,4 +1,4 @@
-//! Authorities made here and brought from elsewhere, and what they sign.
+//! Tests generated and imported CAs, and the certificates that they sign.
 
 #![allow(clippy::unwrap_used)] // a test may stop at what it did not expect
 
@@ -10,7 +10,7 @@ use machine_pki::{
     issued_by, key_matches,
 };
 
-/// 2030-01-01, within the life of the imported authorities.
+/// 2030-01-01, which is within the validity period of the imported CAs.
 const NOW: i64 = 1_893_456_000;
 const DAY: i64 = 24 * 60 * 60;
 
@@ -140,7 +140,8 @@ fn a_leaf_never_outlives_its_authority() {
         inspect(&leaf.certificate_pem).unwrap().not_after,
         NOW + 3650 * DAY
     );
-    // A leaf made at once begins no earlier than its authority.
+    // A leaf certificate that is issued at the start of the CA's validity is not backdated to
+    // before that start.
     let (first, last) = (NOW - 300, NOW + 3650 * DAY);
     let leaf = authority.issue(&request(), at(first)).unwrap();
     assert_eq!(inspect(&leaf.certificate_pem).unwrap().not_before, first);
@@ -222,9 +223,9 @@ fn authorities_of_other_tools_load_and_sign() {
 #[test]
 fn what_cannot_be_an_authority_is_refused_with_its_reason() {
     let says = |name: &str| import(name).unwrap_err().to_string();
-    assert!(says("not-an-authority").contains("do not say CA:TRUE"));
+    assert!(says("not-an-authority").contains("do not include CA:TRUE"));
     assert!(says("may-not-sign").contains("does not allow signing"));
-    assert!(says("two-organizations").contains("several values"));
+    assert!(says("two-organizations").contains("several attributes of the same type"));
     assert!(says("p521").contains("not supported"));
     assert!(says("encrypted").contains("encrypted"));
 
@@ -285,7 +286,7 @@ fn a_signing_request_gives_its_public_key_and_nothing_more() {
         &key
     ));
 
-    // Twenty characters before the end lies the signature.
+    // The last twenty characters of the body are part of the signature.
     let body = rsa
         .trim_end()
         .strip_suffix("-----END CERTIFICATE REQUEST-----")

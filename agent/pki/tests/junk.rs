@@ -1,4 +1,5 @@
-//! No text makes the readers panic: not noise, and not a real certificate with bytes changed.
+//! Checks that the PEM and certificate parsers never panic, on random input or on real certificates
+//! with corrupted bytes.
 
 #![allow(clippy::unwrap_used)] // a test may stop at what it did not expect
 
@@ -38,7 +39,7 @@ fn der(pem: &str) -> Vec<u8> {
     BASE64.decode(body.as_bytes()).unwrap()
 }
 
-// In lines of 64, as every tool writes it.
+// Wraps the body at 64 characters, like other PEM tools.
 fn pem(label: &str, der: &[u8]) -> String {
     let body = BASE64.encode(der);
     let lines: Vec<_> = body.as_bytes().chunks(64).collect();

@@ -84,7 +84,8 @@ mod tests {
         assert_eq!(told("10.0.0.0/24").as_deref(), Some("fd00::1"));
         let both = told("10.0.0.0/24, \"2001:db8::/64\"");
         assert_eq!(both.as_deref(), Some("2001:db8::1"));
-        // Not there (yet): none is better than one that others may not reach.
+        // The machine has no address in that subnet yet. No second address is better than one that
+        // other nodes may not reach.
         assert_eq!(told("10.0.0.0/24, \"fd77::/64\""), None);
     }
 }

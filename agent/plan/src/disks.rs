@@ -300,7 +300,7 @@ pub(crate) mod tests {
         };
         let mib = |key| number(include_str!("../../../image/disk.sh"), key) << 20;
         let gib = |text| number(text, "SizeMinBytes=") << 30;
-        // A table at each end.
+        // The first term is the partition table at each end of the disk.
         let needed = (2 << 20)
             + mib("esp=")
             + 2 * (mib("slot=") + mib("tree="))
@@ -332,26 +332,26 @@ pub(crate) mod tests {
         assert_eq!(
             path(DiskSelector::default()),
             Ok("/dev/b"),
-            "the only empty one"
+            "without a selector, the only empty disk is chosen"
         );
-        assert_eq!(path(serial("1")), Ok("/dev/a"), "all of it may go");
+        assert_eq!(path(serial("1")), Ok("/dev/a"), "selecting a disk by serial allows erasing its data");
         assert_eq!(
             path(by(|wish| wish.wwn = Some("0X2".to_owned()))),
             Ok("/dev/b")
         );
-        assert_eq!(path(size("64GB")), Ok("/dev/sdz"), "a stick that was meant");
+        assert_eq!(path(size("64GB")), Ok("/dev/sdz"), "a USB drive is used if the selector matches it");
         for (wish, why) in [
             (
                 by(|wish| wish.path = Some("/dev/a".to_owned())),
-                "/dev/a is not empty: ext4",
+                "disk /dev/a is not empty: ext4",
             ),
-            (size("480GB"), "/dev/a and /dev/b have size 480GB"),
+            (size("480GB"), "more than one disk (/dev/a and /dev/b) matches size 480GB"),
             (
                 by(|wish| wish.model = Some("Acme*".to_owned())),
-                "/dev/a and /dev/b and /dev/c",
+                "more than one disk (/dev/a and /dev/b and /dev/c",
             ),
-            (serial("9"), "no disk has serial 9"),
-            (serial("3"), "/dev/c has less than 11 GB"),
+            (serial("9"), "no disk matches serial 9"),
+            (serial("3"), "disk /dev/c is smaller than the required 11 GB"),
         ] {
             let refusal = choose(&all, &wish).unwrap_err();
             assert!(refusal.why.starts_with(why), "{}", refusal.why);
@@ -364,7 +364,7 @@ pub(crate) mod tests {
         let two = [all[1].clone(), disk("/dev/d", "4", 480, Holds::Unfinished)];
         let refusal = choose(&two, &DiskSelector::default()).unwrap_err();
         assert!(
-            refusal.why.starts_with("/dev/b and /dev/d are empty"),
+            refusal.why.starts_with("more than one disk is empty: /dev/b and /dev/d"),
             "{}",
             refusal.why
         );
@@ -405,7 +405,7 @@ pub(crate) mod tests {
         assert_eq!(
             at("1", "data", true),
             Ok(VolumeAt::There(&part)),
-            "what is on it stays"
+            "an existing volume keeps its data, even with erase: true"
         );
         assert_eq!(at("2", "data", false), Ok(VolumeAt::Nowhere(&all[1])));
         assert!(
@@ -450,10 +450,10 @@ pub(crate) mod tests {
         };
         for name in own {
             let why = at("1", name).unwrap_err();
-            assert!(why.contains("an installed machine"), "{name}: {why}");
+            assert!(why.contains("a machined installation"), "{name}: {why}");
         }
         let there = at("2", "etcd");
-        assert_eq!(there, Ok(VolumeAt::There(&all[1].parts[0])), "etcd's own");
+        assert_eq!(there, Ok(VolumeAt::There(&all[1].parts[0])), "a dedicated etcd disk is a valid volume");
     }
 
     #[test]
@@ -466,6 +466,6 @@ pub(crate) mod tests {
         for wish in [DiskSelector::default(), path("/dev/sda"), path("/dev/sdb")] {
             assert_eq!(choose(&all, &wish).unwrap().path, "/dev/sda");
         }
-        assert!(all[0].to_string().contains(", also /dev/sdb: empty"));
+        assert!(all[0].to_string().contains(", also attached as /dev/sdb: empty"));
     }
 }

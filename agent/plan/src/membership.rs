@@ -329,19 +329,21 @@ mod tests {
             members(&each.collect::<Vec<_>>())
         };
         let refused = |members: &[Member], id| discard_refused(members, MemberId(id));
-        // Out of two one may leave, but not be silent.
+        // One of two voters may be removed from the cluster, but must not just stop responding.
         assert_eq!(removal_refused(&voters(&[true, true]), MemberId(1)), None);
         let why = refused(&voters(&[true, true]), 1).unwrap();
         assert!(
-            why.contains("only 1 of etcd's 2 voters would answer"),
+            why.contains("only 1 of 2 etcd voters would respond"),
             "{why}"
         );
         assert!(refused(&voters(&[true]), 1).is_some());
         assert_eq!(refused(&voters(&[true, true, true]), 1), None);
-        // It is the one that is silent, or not the only one.
+        // Discarding is allowed if this member is the unreachable one, but not if another member
+        // is.
         assert_eq!(refused(&voters(&[false, true, true]), 1), None);
         assert!(refused(&voters(&[true, false, true]), 1).is_some());
-        // A learner that answers gets its vote; one that does not, does not.
+        // A responding learner is about to be promoted, so it counts as a voter. An unreachable
+        // learner does not.
         assert!(refused(&members(&[(1, true, true), (2, false, true)]), 1).is_some());
         assert_eq!(
             refused(&members(&[(1, true, false), (2, false, true)]), 1),
@@ -356,7 +358,7 @@ mod tests {
             (&[(1, false, true)][..], None),
             (
                 &[(1, false, true), (2, false, true)],
-                Some("only 1 of etcd's 2 voters"),
+                Some("only 1 of 2 etcd voters"),
             ),
             (
                 &[(1, false, true), (2, false, true), (3, false, true)],
@@ -364,13 +366,13 @@ mod tests {
             ),
             (
                 &[(1, false, true), (2, false, true), (3, false, false)],
-                Some("only 1 of etcd's 3 voters"),
+                Some("only 1 of 3 etcd voters"),
             ),
             (
                 &[(1, true, true), (2, false, true), (3, false, false)],
                 None,
             ),
-            // It is not counted on any more.
+            // The member is already unreachable, so the quorum does not depend on it.
             (
                 &[(1, false, false), (2, false, true), (3, false, true)],
                 None,

@@ -1,5 +1,5 @@
-//! Any bytes are answered: `cargo +nightly fuzz run read -- -max_len=65536`, best started with
-//! the corpus in `../tests/documents`.
+//! Checks that no input makes the config parser panic. Run it with `cargo +nightly fuzz run read --
+//! -max_len=65536`, preferably seeded with the corpus in `../tests/documents`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -218,7 +218,7 @@ mod tests {
         assert!(
             deletes
                 .to_string()
-                .contains("2:7 $patch: is for patches of Kubernetes"),
+                .contains("2:7 $patch: this Kubernetes and Talos patch directive is not supported"),
             "{deletes}"
         );
         let json = root("c", "- {op: replace, path: /cluster/name, value: a}\n");

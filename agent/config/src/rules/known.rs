@@ -249,12 +249,12 @@ mod tests {
         assert_eq!(
             said("NoSuchGate=true", "v1.24.17"),
             "",
-            "nothing is known of it"
+            "the tables do not cover this version"
         );
         assert_eq!(said("APIServerTracing=true", "v1.36.0"), "");
-        assert!(said("APIServerTracing=false", "v1.36.0").contains("is true for good"));
+        assert!(said("APIServerTracing=false", "v1.36.0").contains("is locked to true"));
         assert!(said("APIServerTracing=true", NOW).contains("has no feature gate"));
-        assert!(said("NodeSwap", NOW).contains("no list of feature gates"));
+        assert!(said("NodeSwap", NOW).contains("is not a valid list of feature gates"));
     }
 
     mod real {
@@ -269,7 +269,7 @@ mod tests {
             Command::new(PathBuf::from(folder).join(name))
         }
 
-        /// The version of the programs that are there.
+        /// Returns the version of the Kubernetes binaries under test.
         fn version() -> KubernetesVersion {
             std::env::var("KUBERNETES_VERSION")
                 .unwrap()
@@ -311,7 +311,7 @@ mod tests {
                     missing.is_empty(),
                     "{name}: run image/flags.sh: {missing:?}"
                 );
-                // What help hides is taken all the same.
+                // Flags that are hidden from the help output must still be accepted.
                 let takes = |flag: &str| {
                     let words = [format!("--{flag}=x"), "--version".to_owned()];
                     let ran = program(name).args(words).output().unwrap();

@@ -172,22 +172,22 @@ mod tests {
         ] {
             let told = plugins(spaced, "v1.37.3");
             assert!(
-                told.contains("(write NodeRestriction,PodNodeSelector)"),
+                told.contains("(write the list as NodeRestriction,PodNodeSelector)"),
                 "{told}"
             );
         }
         assert_eq!(
             plugins("PodNodeSelektor", "v1.37.3"),
-            "PodNodeSelektor is no admission plugin (did you mean PodNodeSelector?)"
+            "PodNodeSelektor is not a known admission plugin (did you mean PodNodeSelector?)"
         );
         assert_eq!(plugins("PersistentVolumeLabel", "v1.30.0"), "");
-        assert!(plugins("PersistentVolumeLabel", "v1.31.0").contains("gone with v1.31"));
+        assert!(plugins("PersistentVolumeLabel", "v1.31.0").contains("was removed in v1.31"));
         let modes = |program, value| said(program, "authorization-mode", value, "v1.37.3");
         assert_eq!(
             [modes(ApiServer, "Node,RBAC"), modes(Kubelet, "Webhook")],
             ["", ""]
         );
-        assert!(modes(Kubelet, "RBAC").contains("kubelet has no mode \"RBAC\""));
+        assert!(modes(Kubelet, "RBAC").contains("kubelet has no authorization mode \"RBAC\""));
         assert!(modes(ApiServer, "Node,Rbac").contains("\"Rbac\""));
         let retention = |value| said(Etcd, "auto-compaction-retention", value, "v1.37.3");
         assert_eq!([retention("8"), retention("30m")], ["", ""]);

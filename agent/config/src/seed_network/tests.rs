@@ -17,7 +17,7 @@ config:
       - 'example'
 ";
 
-/// The network of a machine config with this `machine.network`.
+/// Returns the network settings of a machine config whose `machine.network` is `section`.
 fn of_config(section: &str) -> Network {
     let text = format!(
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine: {{role: worker, hostname: w1, network: {section}}}\n\
@@ -81,7 +81,7 @@ fn an_invalid_or_unsupported_value_is_refused_with_its_place() {
         (
             "physical",
             "bond",
-            "3:13 only the types physical and nameserver",
+            "3:13 only network-config entries of type physical and nameserver",
         ),
         ("BC:24", "BC-24", "5:20 invalid MAC address"),
         ("type: static", "type: statik", "7:15 unknown subnet type"),

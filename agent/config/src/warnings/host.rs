@@ -168,11 +168,11 @@ mod tests {
             ),
             (
                 "kubelet: {extraConfig: {clusterDNS: [10.43.0.10]}}",
-                "no service of this cluster",
+                "is outside the service subnet",
             ),
             (
                 "containerd: {registryMirrors: {registry-1.docker.io: {endpoints: [\"https://m.lan\"]}}}",
-                "from docker.io",
+                "use docker.io for Docker Hub images",
             ),
             (
                 "containerd: {registryMirrors: {docker.io: {endpoints: [\"https://m.lan/hub/\"]}}}",

@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_address_is_not_the_clusters_is_one_to_warn_of() {
-        // A management card asks DHCP, and the way out is another's.
+        // A management NIC uses DHCP, and the default route is on another NIC.
         let two = |first: &str, more: &str| {
             format!(
                 ", interfaces: [{{name: ens18, dhcp: true, routes: [{{to: 10.0.0.0/8, via: 10.1.1.1}}]{first}}}, \
@@ -240,8 +240,8 @@ mod tests {
         let endpoint = |at: &str| format!("controlPlaneEndpoint: {at}:6443");
         let said = warned("worker", &two("", ", metric: 1"), &endpoint("10.1.1.10"));
         assert!(
-            said.contains("leads out by ens20")
-                && said.contains("to the cluster (10.1.1.10) by ens18"),
+            said.contains("has its default route on ens20")
+                && said.contains("reaches the cluster (10.1.1.10) through ens18"),
             "{said}"
         );
         for (network, at) in [
@@ -270,7 +270,7 @@ mod tests {
         let cluster = "controlPlaneEndpoint: 192.168.100.10\n  virtualIP: 192.168.100.10";
         let said = warned("controlplane", network, cluster);
         assert!(
-            said.contains("to the cluster (192.168.100.10) by eno1.4000"),
+            said.contains("reaches the cluster (192.168.100.10) through eno1.4000"),
             "{said}"
         );
     }
@@ -283,7 +283,7 @@ mod tests {
             )
         };
         let said = warned("worker", &network(""), "controlPlaneEndpoint: api.example");
-        assert!(said.contains("by eno1 and eno2 alike"), "{said}");
+        assert!(said.contains("the same metric on eno1 and eno2"), "{said}");
         let decided = network(", dhcpOptions: {routeMetric: 2048}");
         assert_eq!(
             warned("worker", &decided, "controlPlaneEndpoint: api.example"),
@@ -299,7 +299,7 @@ mod tests {
             );
             warned("worker", &network, "controlPlaneEndpoint: api.example")
         };
-        assert!(said("eth0").contains("in place of eth0 it has that card's"));
+        assert!(said("eth0").contains("select eth0 by hardwareAddress so that br0 uses that NIC's MAC address"));
         assert_eq!(said("{hardwareAddress: '6c:4b:90:00:00:01'}"), "");
         let above = ", interfaces: [{name: eth0}, {name: eth0.5, vlan: {id: 5, link: eth0}}, \
             {name: br0, bridge: {interfaces: [eth0.5]}, dhcp: true}]";
@@ -322,12 +322,12 @@ mod tests {
         };
         let all = warned("controlplane", "", cluster);
         assert!(
-            all.contains("metrics on 10257, 10259, 10249, 2381:"),
+            all.contains("metrics ports 10257, 10259, 10249, 2381:"),
             "{all}"
         );
-        assert!(said("controlplane", "10257-10259, 2381").contains("metrics on 10249:"));
+        assert!(said("controlplane", "10257-10259, 2381").contains("metrics ports 10249:"));
         assert_eq!(said("controlplane", "10249, 10257-10259, 2381"), "");
-        assert!(said("worker", "'80'").contains("metrics on 10249:"));
+        assert!(said("worker", "'80'").contains("metrics ports 10249:"));
         assert_eq!(
             warned("controlplane", ", firewall: {enabled: false}", cluster),
             ""

@@ -62,9 +62,9 @@ mod tests {
             };
             format!("networking: {{podSubnet: \"{range}\", serviceSubnet: \"{services}\"}}")
         };
-        assert!(warned(&range("192.168.32.0/22")).contains("is for 4 nodes"));
+        assert!(warned(&range("192.168.32.0/22")).contains("has space for only 4 nodes"));
         assert!(
-            warned(&range("10.244.0.0/16,fd00:1::/64")).contains("fd00:1::/64 is for one node")
+            warned(&range("10.244.0.0/16,fd00:1::/64")).contains("fd00:1::/64 has space for only one node")
         );
         let smaller =
             "controllerManager: {extraArgs: [{name: node-cidr-mask-size, value: \"26\"}]}";

@@ -1,10 +1,11 @@
 use super::members;
 
-/// What is said of an old version beside its age.
+/// Returns the warnings for a config with an old Kubernetes version, except the warning that the
+/// version is unsupported.
 fn of_old(config: &crate::MachineConfig) -> String {
     let mut said = super::warnings(config);
     let age = said.pop().unwrap();
-    assert!(age.ends_with("they hold v1.35 to v1.37"), "{age}");
+    assert!(age.ends_with("the images contain v1.35 to v1.37"), "{age}");
     said.join("\n")
 }
 
@@ -55,14 +56,14 @@ fn what_leads_nowhere_or_is_of_another_family_is_valid_and_one_to_warn_of() {
         assert!(warned(endpoint, "").contains("itself"), "{endpoint}");
     }
     let port = two.replacen("11", "11:443", 1);
-    assert!(warned(&port, "").contains("on 6443 alone"));
+    assert!(warned(&port, "").contains("only on port 6443"));
     let other = "\"fd00::9\"\n  controlPlanes: [\"fd00::11\", \"fd00::12\"]";
     assert!(warned(other, "").contains("networking.serviceSubnet"));
     let inside =
         two.replacen("10.0.2.11", "api.example", 1) + "\n  virtualIP: {address: 10.96.0.1}";
     let inside = warned(&inside, "");
     assert!(
-        inside.contains("(10.96.0.1) lies inside cluster.networking.serviceSubnet"),
+        inside.contains("(10.96.0.1) is inside cluster.networking.serviceSubnet"),
         "{inside}"
     );
     let args = |flag: &str, value: &str| {
@@ -93,7 +94,7 @@ fn what_leads_nowhere_or_is_of_another_family_is_valid_and_one_to_warn_of() {
         );
         of_old(&crate::read(text.as_bytes()).unwrap().config)
     };
-    assert!(kubelet("").contains("kubelet 1.20 does not start with it"));
+    assert!(kubelet("").contains("kubelet 1.20 will not start unless"));
     assert_eq!(kubelet(", featureGates: {GracefulNodeShutdown: true}"), "");
     let gates = |value: &str| {
         old(&format!(
@@ -103,7 +104,7 @@ fn what_leads_nowhere_or_is_of_another_family_is_valid_and_one_to_warn_of() {
     assert!(gates("TTLAfterFinished=true").contains("IPv6DualStack=true"));
     assert_eq!(gates("TTLAfterFinished=true,IPv6DualStack=true"), "");
     let off = ", sysctls: {net.bridge.bridge-nf-call-iptables: \"0\"}";
-    assert!(warned(two, off).contains("would not reach services"));
+    assert!(warned(two, off).contains("will not reach Services"));
 }
 
 #[test]
@@ -128,14 +129,14 @@ fn odd_counts_up_to_seven_are_nobodys_mistake() {
     for (count, words) in [
         (0, None),
         (1, None),
-        (2, Some("outlive no loss")),
+        (2, Some("2 members tolerates no failure")),
         (3, None),
-        (4, Some("the loss of 1, as 3 do: take 3 or 5")),
+        (4, Some("the loss of only 1, the same as 3 members: use 3 or 5")),
         (5, None),
-        (6, Some("the loss of 2, as 5 do")),
+        (6, Some("the loss of only 2, the same as 5 members")),
         (7, None),
-        (8, Some("the loss of 3")),
-        (9, Some("more than 7")),
+        (8, Some("the loss of only 3")),
+        (9, Some("larger than the recommended 7")),
     ] {
         let said = members(count);
         assert_eq!(said.is_some(), words.is_some(), "{said:?}");

@@ -1,24 +1,26 @@
 //! The rows of `docs/refusals.md`.
 
-/// Settings that go to one program.
+/// A group of settings that the same component uses.
 pub struct Row {
-    /// Where they stand; the longest that fits counts.
+    /// The path prefixes of the settings. A setting belongs to the row with the longest matching
+    /// prefix.
     pub settings: &'static [&'static str],
     pub program: &'static str,
-    /// When it is put in effect.
+    /// What happens if the component rejects the setting when the config is applied.
     pub at_once: &'static str,
-    /// After the next boot.
+    /// What happens to a rejected setting after the next boot.
     pub boot: &'static str,
-    /// What becomes of it when it is taken out of the config again: agent/plan/src/stages/tests/taken_back.rs tries each.
+    /// What happens when the setting is removed from the config. The planner's stage tests check
+    /// the removal of every setting.
     pub taken_out: &'static str,
-    /// File and function.
+    /// The tests that cover this row, as file and function name.
     pub tests: &'static [(&'static str, &'static str)],
 }
 
-const SAME: &str = "the same";
-const GONE: &str = "goes at once";
+const SAME: &str = "same";
+const GONE: &str = "reverted immediately";
 const JUDGED: &str =
-    "cannot be: all its values are known beforehand, and others are refused with the config";
+    "not possible: all valid values are known in advance, and a config with any other value is rejected";
 
 const CORPUS: (&str, &str) = (
     "agent/config/tests/corpus.rs",
@@ -95,15 +97,15 @@ pub const ROWS: &[Row] = &[
         program: "the agent itself",
         at_once: JUDGED,
         boot: SAME,
-        taken_out: "goes at once, and a name of the API server's certificate with the next boot; the machine's identity never changes",
+        taken_out: "reverted immediately, but a name stays in the API server's certificate until the next boot; the machine's identity never changes",
         tests: &[CORPUS],
     },
     Row {
         settings: &["cluster.etcd.backup"],
-        program: "etcd, storage that speaks S3",
-        at_once: "that copy, or that it is sent: the condition `backup-failed` says why, and it is tried again",
+        program: "etcd, S3-compatible storage",
+        at_once: "that backup or its upload fails; the condition `backup-failed` reports the reason, and the agent retries",
         boot: SAME,
-        taken_out: "no more copies are taken; those that are there stay",
+        taken_out: "no more backups are taken; existing backups are kept",
         tests: &[(
             "agent/node/src/etcd/backup/tests.rs",
             "what_fails_is_said_until_it_is_over",
@@ -111,10 +113,10 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         settings: &["machine.install"],
-        program: "the agent on a medium",
-        at_once: "the install: it is refused with a list of the disks, and nothing is written",
-        boot: "nothing: it is asked once",
-        taken_out: "nothing: it is asked once",
+        program: "the agent on the installer image",
+        at_once: "the install is rejected with a list of the disks, and nothing is written",
+        boot: "no effect: the setting is used only during the install",
+        taken_out: "no effect: the setting is used only during the install",
         tests: &[(
             "agent/plan/src/disks.rs",
             "exactly_one_disk_may_be_meant_and_data_only_by_its_own_name",
@@ -123,9 +125,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.volumes"],
         program: "systemd-repart, the kernel",
-        at_once: "that one volume; the condition `volume-missing` names it, and nothing was written to a disk with data",
+        at_once: "only that volume is missing; the condition `volume-missing` names it, and nothing is written to a disk that contains data",
         boot: SAME,
-        taken_out: "stays mounted until the next boot, as `status` says, and keeps its data",
+        taken_out: "the volume stays mounted until the next boot, as `status` reports, and keeps its data",
         tests: &[
             (
                 "agent/plan/src/disks.rs",
@@ -140,9 +142,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.sysctls", "machine.kernelModules"],
         program: "the kernel",
-        at_once: "that one setting; the condition `kernel-refused` names it, and all else goes on",
+        at_once: "only that setting is not applied, and the condition `kernel-refused` names it",
         boot: SAME,
-        taken_out: "stays until the next boot, as `status` says",
+        taken_out: "stays in effect until the next boot, as `status` reports",
         tests: &[
             (
                 "agent/machined/src/watch/kernel.rs",
@@ -154,10 +156,10 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.kernelArguments"],
         program: "the boot loader, the kernel",
-        at_once: "nothing: they are for the next boot",
-        boot: "a machine that does not come up with them, or that no gateway hears any more, starts without them after three tries; the \
-               condition `kernel-refused` says so",
-        taken_out: "stays until the next boot, as `status` says",
+        at_once: "no effect: kernel arguments apply at the next boot",
+        boot: "if the machine fails to boot with the arguments, or no gateway responds any more, it \
+         boots without them after three attempts; the condition `kernel-refused` reports this",
+        taken_out: "stays in effect until the next boot, as `status` reports",
         tests: &[
             (
                 "agent/node/src/upgrade/kernel_arguments.rs",
@@ -169,9 +171,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.udevRules", "machine.watchdog"],
         program: "udev, systemd",
-        at_once: "that one rule, or the watchdog; the condition `kernel-refused` names it",
+        at_once: "only that rule or the watchdog is not applied, and the condition `kernel-refused` names it",
         boot: SAME,
-        taken_out: "goes at once; what a rule has set on devices stays until the next boot, as `status` says",
+        taken_out: "reverted immediately; values that a rule has set on devices stay until the next boot, as `status` reports",
         tests: &[(
             "agent/machined/src/watch/devices.rs",
             "a_rule_that_udev_does_not_understand_is_named_by_its_place",
@@ -180,7 +182,7 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.swap"],
         program: "the kernel",
-        at_once: "swap: pods have none, also where a fifth of the disk would not stay free; the condition `kernel-refused` says why",
+        at_once: "pods get no swap, which also happens if less than a fifth of the disk would stay free; the condition `kernel-refused` reports the reason",
         boot: SAME,
         taken_out: GONE,
         tests: &[
@@ -202,8 +204,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.syslog"],
         program: "socat, systemd-netlogd",
-        at_once: "that logs are sent: the condition `unit-crash-loop` of `machined-syslog.service` says why. It is tried again \
-                  every half a minute, and what was logged meanwhile is sent then",
+        at_once: "logs are not forwarded; the condition `unit-crash-loop` for `machined-syslog.service` \
+         reports the reason. Forwarding is retried every 30 seconds, and the backlog is sent when \
+         it succeeds",
         boot: SAME,
         taken_out: GONE,
         tests: &[CORPUS, FAULTS],
@@ -211,8 +214,10 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.network.interfaces"],
         program: "systemd-networkd",
-        at_once: "an MTU above the card's is the card's greatest, and an interface that no card is waits for one; \
-                  `machinectl logs systemd-networkd` tells. Where a gateway or control plane that answered before is silent then, the config before it comes back by itself",
+        at_once: "an MTU above the NIC's maximum is reduced to that maximum, and an interface that matches \
+         no NIC waits for one; see `machinectl logs systemd-networkd`. If a gateway or control \
+         plane that responded before becomes unreachable, the machine rolls back to the previous \
+         config automatically",
         boot: SAME,
         taken_out: GONE,
         tests: &[CORPUS, FAULTS],
@@ -224,7 +229,7 @@ pub const ROWS: &[Row] = &[
             "machine.network.timeServers",
         ],
         program: "systemd-resolved, systemd-timesyncd",
-        at_once: "that server",
+        at_once: "only that server is not used",
         boot: SAME,
         taken_out: GONE,
         tests: &[CORPUS, FAULTS],
@@ -232,8 +237,8 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.network.firewall"],
         program: "nftables",
-        at_once: "the change: the rules of before hold, and the condition `firewall-not-loaded` says so",
-        boot: "no rule is there, and the condition says so",
+        at_once: "the change is not applied: the previous rules stay active, and the condition `firewall-not-loaded` reports this",
+        boot: "no rules are loaded, and the same condition reports this",
         taken_out: GONE,
         tests: &[
             (
@@ -275,8 +280,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.containerd.extraConfig"],
         program: "containerd",
-        at_once: "what the agent itself depends on is refused with the config. Where it ends over a value three times, it runs with its \
-                  extra settings of before, and the condition `settings-refused` quotes why",
+        at_once: "a config that changes settings the agent depends on is rejected. If another value \
+         crashes containerd three times, containerd falls back to its previous extra settings, \
+         and the condition `settings-refused` quotes the error",
         boot: SAME,
         taken_out: GONE,
         tests: &[FALLBACK, FAULTS],
@@ -291,7 +297,7 @@ pub const ROWS: &[Row] = &[
         program: "kubelet, the API server",
         at_once: JUDGED,
         boot: SAME,
-        taken_out: "goes at once, from the node too; a worker's taints stay until `kubectl taint` takes them away",
+        taken_out: "reverted immediately, also on the Node object; a worker's taints stay until you remove them with `kubectl taint`",
         tests: &[
             CORPUS,
             (
@@ -303,9 +309,9 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["machine.kubelet.extraArgs", "machine.kubelet.extraConfig"],
         program: "kubelet",
-        at_once: "flags, feature gates and kinds of values that it does not know are refused with the config. Where it ends over \
-                  another value three times, it runs with its extra settings of before, and the condition `settings-refused` \
-                  quotes why",
+        at_once: "a config with unknown flags, unknown feature gates or values of the wrong type is \
+         rejected. If another value crashes kubelet three times, kubelet falls back to its \
+         previous extra settings, and the condition `settings-refused` quotes the error",
         boot: SAME,
         taken_out: GONE,
         tests: &[FLAGS, LATER, FALLBACK, KUBELET, FAULTS],
@@ -318,9 +324,10 @@ pub const ROWS: &[Row] = &[
             "cluster.etcd",
         ],
         program: "kube-apiserver, kube-controller-manager, kube-scheduler, etcd",
-        at_once: "flags, feature gates and kinds of values that it does not know are refused with the config. Where one ends over \
-                  another value three times, which takes a minute or two, it runs with its extra settings of before, and the \
-                  condition `settings-refused` quotes why; control planes try it one after the other",
+        at_once: "a config with unknown flags, unknown feature gates or values of the wrong type is \
+         rejected. If another value crashes a component three times, which takes a minute or two, \
+         the component falls back to its previous extra settings, and the condition \
+         `settings-refused` quotes the error; control planes try the new settings one at a time",
         boot: SAME,
         taken_out: GONE,
         tests: &[FLAGS, LATER, FALLBACK, PODS],
@@ -330,7 +337,7 @@ pub const ROWS: &[Row] = &[
         program: "keepalived, haproxy",
         at_once: JUDGED,
         boot: SAME,
-        taken_out: "the address goes at once, the load balancer with the next boot, as `status` says",
+        taken_out: "the virtual IP is removed immediately, and the load balancer at the next boot, as `status` reports",
         tests: &[
             CORPUS,
             FILES,
@@ -361,18 +368,21 @@ pub const ROWS: &[Row] = &[
     Row {
         settings: &["cluster.proxy"],
         program: "kube-proxy",
-        at_once: "fields of another kind and unknown feature gates are refused with the config. By another value its pods end \
-                  on every node; services keep the rules of before",
-        boot: "services lead nowhere on that node until the config is right",
+        at_once: "a config with values of the wrong type or unknown feature gates is rejected. Any other \
+         invalid value crashes the kube-proxy pods on every node; Services keep their previous \
+         rules",
+        boot: "Services are unreachable from that node until the config is fixed",
         taken_out: GONE,
         tests: &[LATER, PROXY],
     },
     Row {
         settings: &["cluster.networkAddon.manifests", "cluster.extraManifests"],
         program: "the API server",
-        at_once: "that object; the condition `stage-failed` names the first one, and it is tried again",
+        at_once: "only that object is not applied; the condition `stage-failed` names the first such object, and the agent retries",
         boot: SAME,
-        taken_out: "goes from the cluster at once, unless somebody has changed it by `kubectl` or taken it over. Namespaces, definitions of kinds, and volumes stay: others' objects or data would go with them",
+        taken_out: "the object is deleted from the cluster immediately, unless it was changed with `kubectl` \
+         or taken over by another owner. Namespaces, CustomResourceDefinitions and volumes are \
+         kept, because deleting them would also delete other objects or data",
         tests: &[(
             "agent/node/src/kube/tests/real/applied.rs",
             "an_object_that_is_refused_costs_none_of_the_others",
@@ -380,11 +390,11 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         settings: &["cluster.kubernetesVersion", "cluster.image"],
-        program: "the image, a registry",
-        at_once: "a version that the image cannot run, and an etcd older than its data, are refused by the machine. Images that a registry \
-                  does not have keep pods from starting",
+        program: "the OS image, a registry",
+        at_once: "the machine rejects a version that its OS image cannot run, and an etcd version that is \
+         older than its data. If the registry lacks an image, the pods do not start",
         boot: SAME,
-        taken_out: "cannot be: it is always there",
+        taken_out: "not possible: the setting always has a value",
         tests: &[(
             "agent/machined/src/api/config/tests.rs",
             "etcd_is_never_older_than_its_data",
@@ -392,10 +402,10 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         settings: &["cluster.etcd.external"],
-        program: "an etcd outside the cluster",
-        at_once: "the API server does not start, and the condition `pod-crash-loop` quotes why",
+        program: "an external etcd",
+        at_once: "the API server does not start, and the condition `pod-crash-loop` quotes the error",
         boot: SAME,
-        taken_out: "cannot be: it never changes",
+        taken_out: "not possible: the setting cannot be changed",
         tests: &[LOOPS],
     },
 ];

@@ -1,9 +1,9 @@
-//! The settings that a config can have, for tests that go through all of them.
+//! Lists the settings of a config, for tests that must cover all of them.
 
 use machine_config::json_schema;
 use serde_json::Value;
 
-/// Every setting, by its path: `machine.kubelet.taints.key`.
+/// Returns the path of every setting in the JSON schema, such as `machine.kubelet.taints.key`.
 pub fn settings() -> Vec<String> {
     let schema = json_schema();
     let mut all = Vec::new();
@@ -18,7 +18,7 @@ fn below(schema: &Value, part: &Value, path: &str, all: &mut Vec<String>) {
         Some(to) => schema.pointer(to.trim_start_matches('#')).unwrap(),
         None => part,
     };
-    // The long form comes first.
+    // If a setting has a short form, the long form is listed first.
     if let Some(forms) = part.get("anyOf") {
         return below(schema, &forms[0], path, all);
     }

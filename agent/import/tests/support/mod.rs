@@ -1,23 +1,23 @@
-//! Inputs of the tests about kubeadm's documents.
-#![allow(dead_code, reason = "each test uses some of it")]
+//! Shared inputs and helpers for the importer's tests.
+#![allow(dead_code, reason = "each test crate uses only some of these helpers")]
 
 use std::path::{Path, PathBuf};
 
 use machine_config::Role;
 use machine_import::{Finding, Imported, Refused, Source, Words, kubeadm};
 
-/// The documents of a folder below `tests/documents`.
+/// Returns the YAML files in a directory under `tests/documents`, sorted by name.
 pub fn documents(folder: &str) -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/documents");
     let entries = std::fs::read_dir(root.join(folder)).unwrap();
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|e| e == "yaml"));
     files.sort();
-    assert!(!files.is_empty(), "{folder} holds no documents");
+    assert!(!files.is_empty(), "{folder} contains no YAML files");
     files
 }
 
-/// One input.
+/// Creates an in-memory input file.
 pub fn source(name: &str, text: impl AsRef<[u8]>) -> Source {
     Source {
         name: name.to_owned(),
@@ -25,7 +25,7 @@ pub fn source(name: &str, text: impl AsRef<[u8]>) -> Source {
     }
 }
 
-/// What a line such as `# words: hostname=cp1 role=worker` of the input says.
+/// Parses the import options from a line such as `# words: hostname=cp1 role=worker` in the input.
 pub fn words(text: &str) -> Words {
     let mut words = Words {
         cluster_id: "0123456789abcdef".to_owned(),
@@ -46,14 +46,14 @@ pub fn words(text: &str) -> Words {
                 words.role = roles.into_iter().find(|role| role.as_str() == value);
                 continue;
             }
-            other => panic!("{other} is no word"),
+            other => panic!("unknown import option {other}"),
         };
         *field = Some(value.to_owned());
     }
     words
 }
 
-/// What becomes of a file.
+/// Imports a kubeadm file with the options from its `# words:` line.
 pub fn imported(path: &Path) -> Result<Imported, Refused> {
     let bytes = std::fs::read(path).unwrap();
     let words = words(&String::from_utf8_lossy(&bytes));
@@ -61,7 +61,8 @@ pub fn imported(path: &Path) -> Result<Imported, Refused> {
     kubeadm(&[source(&name, bytes)], &words)
 }
 
-/// One control plane machine: more in `nodeRegistration`, and more in the `ClusterConfiguration`.
+/// Returns kubeadm documents for one control plane, with extra fields in `nodeRegistration` and in
+/// the `ClusterConfiguration`.
 pub fn machine(registration: &str, cluster: &str) -> String {
     format!(
         "apiVersion: kubeadm.k8s.io/v1beta3\nkind: InitConfiguration\nnodeRegistration: {{name: cp1, {registration}}}\n---\n\
@@ -69,13 +70,13 @@ pub fn machine(registration: &str, cluster: &str) -> String {
     )
 }
 
-/// Each on its line.
+/// Formats the findings, one per line.
 pub fn lines<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> String {
     let each = findings.into_iter();
     each.map(|finding| format!("{finding}\n")).collect()
 }
 
-/// The config, and what is told.
+/// Imports kubeadm documents, and returns the config and the report. Panics if the import fails.
 #[track_caller]
 pub fn made(text: &str, words: &Words) -> (String, String) {
     let made = kubeadm(&[source("in.yaml", text)], words);
@@ -83,7 +84,7 @@ pub fn made(text: &str, words: &Words) -> (String, String) {
     (made.config, lines(made.left.iter().chain(&made.notes)))
 }
 
-/// What a file leaves open.
+/// Returns options that set the newest Kubernetes version, for inputs that specify none.
 pub fn newest() -> Words {
     Words {
         kubernetes_version: Some("v1.37.3".to_owned()),

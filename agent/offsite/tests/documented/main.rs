@@ -1,4 +1,5 @@
-//! What a copy meets on its way that servers for tests do not have: rules of Amazon's, rights that are few, slow lines.
+//! Tests backup uploads under conditions that S3 test servers do not reproduce: rules specific to
+//! Amazon S3, restricted permissions and slow connections.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 #![allow(clippy::disallowed_methods, reason = "a test's own files")]
 
@@ -16,7 +17,7 @@ use server::{Bucket, Server};
 const FOLDER: &str = "demo-0123abcd/";
 const DAY: i64 = 86_400;
 
-/// Nothing here takes half as long.
+/// The timeout for waits. No test should take half as long.
 const LONG: Duration = Duration::from_secs(120);
 
 fn sending(server: &Server, name: &str, file: &Path) -> Value {
@@ -40,7 +41,7 @@ fn sending(server: &Server, name: &str, file: &Path) -> Value {
     })
 }
 
-/// Beside the folder that this test is in.
+/// Returns the path of the uploader binary, which is in the parent of this test binary's directory.
 fn program() -> PathBuf {
     let own = std::env::current_exe().unwrap();
     own.ancestors().nth(2).unwrap().join("machined-offsite")
@@ -68,7 +69,7 @@ fn send(sending: &Value) -> Output {
     begin(sending).wait_with_output().unwrap()
 }
 
-/// What it said of it.
+/// Runs an upload that must succeed, and returns the uploader's standard output.
 fn sent(sending: &Value) -> String {
     let output = send(sending);
     let said = String::from_utf8(output.stderr).unwrap();
@@ -82,7 +83,7 @@ fn copy(bytes: usize) -> tempfile::NamedTempFile {
     file
 }
 
-/// More than one part.
+/// A size that requires a multipart upload.
 const LARGE: usize = (16 << 20) + 5;
 
 fn now() -> i64 {
@@ -109,13 +110,13 @@ fn the_newest_copies_stay_whatever_is_sent_last() {
         ..Bucket::default()
     });
     let file = copy(3);
-    // The storage was away for three days.
+    // The storage was unavailable for three days, and the backups arrive out of order.
     for name in [&days[9], &days[7], &days[8]] {
         sent(&sending(&server, name, file.path()));
     }
     let left: Vec<_> = server.bucket().objects.keys().cloned().collect();
     let mut expected: Vec<_> = days[3..].iter().map(|name| at(name)).collect();
-    // It is nobody's to take away; what is of a clock that was wrong is.
+    // The unrelated file is kept. The backup with a future date, from a wrong clock, is deleted.
     expected.push(wrong[1].clone());
     assert_eq!(left, expected);
 }
@@ -138,7 +139,7 @@ fn a_port_that_goes_without_saying_may_be_said() {
     let server = Server::start(Bucket::default());
     let (name, file) = (name(now(), "cp1"), copy(3));
     let mut sending = sending(&server, &name, file.path());
-    // Whoever is asked for, this server answers.
+    // Use the test server as the proxy, so that it receives the requests for any host.
     sending["store"]["proxy"] = json!(format!("http://127.0.0.1:{}", server.port));
     sending["store"]["endpoint"] = json!("http://S3.example:80");
     sent(&sending);
@@ -184,13 +185,13 @@ fn a_lost_answer_costs_no_second_upload() {
     assert_eq!(server.bucket().begun, 1);
 }
 
-/// An upload that does not get on.
+/// Starts an upload that makes no progress, and waits until the server has registered it.
 fn stuck(server: &Server, sending: &Value) -> Child {
     server.bucket().mute = true;
     let child = begin(sending);
     let begun = Instant::now();
     while server.bucket().uploads.is_empty() {
-        assert!(begun.elapsed() < LONG, "no upload begins");
+        assert!(begun.elapsed() < LONG, "timed out waiting for the upload to start");
         std::thread::sleep(Duration::from_millis(10));
     }
     child
@@ -207,7 +208,8 @@ fn nothing_is_left_of_an_upload_that_was_ended() {
     let output = child.wait_with_output().unwrap();
     assert!(!output.status.success() && server.bucket().uploads.is_empty());
 
-    // The power goes: the next try takes it back, and nobody else's.
+    // Simulate a power failure. The next attempt aborts this machine's incomplete upload, but not
+    // another machine's.
     let mut child = stuck(&server, &sending);
     child.kill().unwrap();
     child.wait().unwrap();

@@ -1,4 +1,5 @@
-//! A bucket on loopback that demands what the documentation of S3 does, and not only what other servers check.
+//! A mock S3 server on loopback. It enforces requirements from the S3 documentation that other test
+//! servers do not check.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -8,29 +9,30 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use data_encoding::BASE64;
 use md5::{Digest, Md5};
 
-/// How it behaves, and what is in it.
+/// The mock bucket's contents and behavior.
 #[derive(Default)]
 pub struct Bucket {
     pub objects: BTreeMap<String, Vec<u8>>,
-    /// Uploads that nobody has completed or taken back: what for, and their parts.
+    /// The multipart uploads that are neither completed nor aborted, by upload ID: the object key
+    /// and the parts.
     pub uploads: BTreeMap<String, (String, BTreeMap<u32, Vec<u8>>)>,
-    /// How many uploads have begun.
+    /// The number of multipart uploads that were started.
     pub begun: usize,
-    /// It was made with Object Lock and a default retention.
+    /// Whether the bucket has Object Lock with a default retention period.
     pub locked: bool,
-    /// What its key may not do: methods.
+    /// The HTTP methods that the access key is not allowed to use.
     pub forbidden: Vec<&'static str>,
-    /// It keeps versions.
+    /// Whether versioning is enabled.
     pub versions: bool,
-    /// So many requests with a body are answered "slow down" first.
+    /// The number of PUT requests that still get a "503 Slow Down" response.
     pub busy: usize,
-    /// It hangs up on who sends parts.
+    /// Whether the server closes the connection without a response when it receives a part.
     pub mute: bool,
-    /// Whose completion is carried out, and its answer lost.
+    /// Whether the server completes multipart uploads without sending the response.
     pub loses_answers: bool,
 }
 
-/// The server.
+/// A running mock server with one bucket.
 pub struct Server {
     pub port: u16,
     bucket: Arc<Mutex<Bucket>>,
@@ -45,7 +47,7 @@ struct Request {
 }
 
 impl Server {
-    /// It ends with the test's process.
+    /// Starts the server, which runs until the test process exits.
     pub fn start(bucket: Bucket) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -65,7 +67,7 @@ impl Server {
     }
 }
 
-// Who hangs up is missed by nobody.
+// Errors are ignored, because a client may disconnect at any time.
 fn serve(stream: TcpStream, bucket: &Mutex<Bucket>) -> Option<()> {
     let mut reader = BufReader::new(stream.try_clone().ok()?);
     let mut request = read(&mut reader)?;
@@ -123,7 +125,7 @@ fn refusal(status: &'static str, code: &str, why: &str) -> Option<Answer> {
     Some((status, String::new(), body))
 }
 
-/// None where nobody is to hear one.
+/// Handles a request. Returns `None` to close the connection without a response.
 fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
     let Request {
         method,
@@ -134,12 +136,12 @@ fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
     } = request;
     let header = |name: &str| headers.get(name).map_or("", String::as_str);
     let fine = |headers: &str, body: String| Some(("200 OK", headers.to_owned(), body));
-    // What a client signs is the host without a port that goes without saying.
+    // S3 verifies the signature against the host name without the default port.
     if [":80", ":443"]
         .iter()
         .any(|port| header("host").ends_with(port))
     {
-        return refusal("403 Forbidden", "SignatureDoesNotMatch", "of another host");
+        return refusal("403 Forbidden", "SignatureDoesNotMatch", "the signature is for another host");
     }
     if bucket.forbidden.contains(&method.as_str()) {
         return refusal("403 Forbidden", "AccessDenied", "Access Denied");
@@ -160,7 +162,7 @@ fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
         }
         if !told.is_empty() {
             if BASE64.encode(&Md5::digest(body)) != told {
-                return refusal("400 Bad Request", "BadDigest", "of another body");
+                return refusal("400 Bad Request", "BadDigest", "the digest does not match the body");
             }
             if !header("authorization").contains("SignedHeaders=content-md5;") {
                 return refusal("403 Forbidden", "AccessDenied", "a header is not signed");
@@ -200,7 +202,7 @@ fn answer(request: &Request, bucket: &mut Bucket) -> Option<Answer> {
         }
         ("POST", Some(upload)) => {
             let Some((key, parts)) = bucket.uploads.remove(upload) else {
-                return refusal("404 Not Found", "NoSuchUpload", "there is none");
+                return refusal("404 Not Found", "NoSuchUpload", "the upload does not exist");
             };
             let whole = parts.into_values().flatten().collect();
             bucket.objects.insert(key, whole);

@@ -6,7 +6,7 @@ use rcgen::{CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPa
 
 use super::*;
 
-/// Written by Go, by the calls that kubelet writes it with.
+/// A CSR generated in Go with the same library calls that kubelet uses.
 const KUBELET: &str = "\
 -----BEGIN CERTIFICATE REQUEST-----
 MIIBNDCB2gIBADAwMRUwEwYDVQQKEwxzeXN0ZW06bm9kZXMxFzAVBgNVBAMTDnN5
@@ -35,7 +35,7 @@ fn signed(params: &CertificateParams) -> String {
     block(request.der())
 }
 
-/// With this as the only attribute's value, whatever it is.
+/// Returns a signed CSR whose only attribute has this raw value, which need not be valid.
 fn with(value: Vec<u8>) -> String {
     static KEY: LazyLock<KeyPair> = LazyLock::new(|| KeyPair::generate().unwrap());
     let attribute = rcgen::Attribute {
@@ -76,7 +76,7 @@ fn all_that_a_request_asks_for_is_read() {
     let ips = ["10.0.2.17", "fd00::16"].map(|ip| ip.parse().unwrap());
     assert_eq!(facts.ips, ips.into());
 
-    // Lengths of more than one byte.
+    // With this many names, the DER lengths need more than one byte.
     let many = (0..40).map(|n| dns(&format!("node-{n}.example.org")));
     let facts = inspect_request(&signed(&params(many.collect()))).unwrap();
     assert_eq!(facts.dns.len(), 40);
@@ -91,21 +91,21 @@ fn what_asks_for_more_is_refused() {
     let uri = SanType::URI(Ia5String::try_from("spiffe://example.org/w1").unwrap());
     for other in [mail, uri] {
         let why = why(&signed(&params(vec![dns("w1"), other])));
-        assert!(why.contains("neither DNS names nor addresses"), "{why}");
+        assert!(why.contains("neither DNS names nor IP addresses"), "{why}");
     }
     let mut unit = params(vec![dns("w1")]);
     let name = &mut unit.distinguished_name;
     name.push(DnType::OrganizationalUnitName, "more");
-    assert!(why(&signed(&unit)).contains("more than CN and O"));
-    // A second list of names: DNS:evil.
+    assert!(why(&signed(&unit)).contains("attributes other than CN and O"));
+    // Add a second subject alternative name extension, containing `DNS:evil`.
     let names = [&[0x30, 0x06, 0x82, 0x04][..], b"evil"].concat();
     let mut second = params(vec![dns("w1")]);
     second.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 5, 29, 17], names)];
-    assert!(why(&signed(&second)).contains("more extensions than names"));
+    assert!(why(&signed(&second)).contains("must have exactly one extension"));
     let mut other = params(Vec::new());
     let content = vec![0x30, 0x03, 0x01, 0x01, 0xff];
     other.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 5, 29, 19], content)];
-    assert!(why(&signed(&other)).contains("it asks for extension 2.5.29.19"));
+    assert!(why(&signed(&other)).contains("asks for the unsupported extension 2.5.29.19"));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn what_could_be_read_in_two_ways_is_refused() {
         let value = der(OCTETS, &der(SEQUENCE, &der(IP_ADDRESS, bytes)));
         let value = der(SET, &extension(&[&ALTERNATIVE_NAMES, &value]));
         let why = why(&with(value));
-        assert!(why.contains("an address of"), "{why}");
+        assert!(why.contains("an IP address with an invalid length"), "{why}");
     }
 }
 
@@ -161,7 +161,8 @@ fn only_one_plain_block_is_a_request() {
         format!("{good}\n{other}"),
         format!("first\n{good}"),
         format!("{good}\nlast"),
-        // Which block is it? Go's reader passes over what it cannot read.
+        // Go's PEM parser skips blocks that it cannot parse, so it might read a different block
+        // than this parser does.
         good.replace(begin, &format!("{begin}Proc-Type: 4\n\n")),
         good.replace('\n', "\r\n"),
         good.replacen('\n', "\n\n", 2),
@@ -178,7 +179,7 @@ fn its_own_key_has_signed_it() {
     changed[at] = b'x';
     assert!(inspect_request(&block(&changed)).is_err());
     let longer = [&good[..], &[0]].concat();
-    assert!(why(&block(&longer)).contains("bytes after its end"));
+    assert!(why(&block(&longer)).contains("bytes after the end of the request"));
     assert!(inspect_request(&block(&good[..good.len() - 1])).is_err());
 }
 
@@ -189,7 +190,8 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// Signed as it should be, and changed inside: no panic, and no name that is not there.
+    /// A correctly signed CSR with corrupted extension bytes must not cause a panic, or yield a
+    /// name that is not in those bytes.
     #[test]
     fn changed_names(changes in prop::collection::vec((any::<u16>(), any::<u8>()), 1..4)) {
         let names = [der(DNS_NAME, b"w1"), der(IP_ADDRESS, &[10, 0, 2, 16])].concat();

@@ -1,4 +1,4 @@
-//! The code's alphabet, its checksum and its proofs.
+//! Tests the enrolment code's alphabet, checksum and proofs.
 
 use proptest::prelude::*;
 
@@ -56,7 +56,8 @@ fn each_fault_is_told_apart() {
     );
 }
 
-/// Not a sample but all of them: 20 places times 31 other characters, and all swaps of random ones.
+/// This test is exhaustive: it tries all 31 other characters in each of the 20 positions, and every
+/// swap of two characters in the random part.
 #[test]
 fn the_checksum_sees_every_single_slip() {
     let text: Vec<char> = fixed("7Q2MK4F0ZTXW9B3RC6").chars().collect();
@@ -96,8 +97,9 @@ fn a_proof_holds_for_its_side_channel_and_code_only() {
     assert!(!code.verify(Side::Client, b"channel", b""));
 }
 
-/// Computed with another tool, so that both ends of a wire may be of different builds:
-/// `printf 'machined enrolment client\0channel' | openssl dgst -sha256 -hmac <the 20 characters>`.
+/// The client and the machine may be different builds, so the proof format must not change. The
+/// expected values come from an independent tool: `printf 'machined enrolment client\0channel' |
+/// openssl dgst -sha256 -hmac <the 20 characters>`.
 #[test]
 fn the_proof_is_plain_hmac() {
     let code = EnrolmentCode::parse(&fixed("000000000000000000")).unwrap();
@@ -124,7 +126,7 @@ proptest! {
     }
 }
 
-/// The code whose random characters are these.
+/// Returns the code that has `data` as its random part, followed by the checksum.
 fn fixed(data: &str) -> String {
     let values: Vec<u8> = data.chars().map(|c| value(c).unwrap()).collect();
     let check = checksum(&values).map(|v| char::from(ALPHABET[usize::from(v)]));

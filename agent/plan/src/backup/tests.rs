@@ -39,6 +39,7 @@ fn record(taken: i64, taking: Option<(u64, i64)>) -> BackupsSeen {
     }
 }
 
+/// Returns the IDs of the members that would take a backup at this time.
 fn who(members: &[Member], seen: &BackupsSeen, clock: i64) -> Vec<u64> {
     let up = Duration::from_secs(100_000);
     let takes =
@@ -53,11 +54,11 @@ fn a_follower_takes_it_and_another_machine_where_that_one_does_not() {
     assert_eq!(who(&members, &seen, at(-1)), [0u64; 0]);
     assert_eq!(who(&members, &seen, at(0)), [2]);
     assert_eq!(who(&members, &seen, at(600)), [2, 3]);
-    assert_eq!(who(&members, &seen, at(1200)), [1, 2, 3], "who leads, last");
+    assert_eq!(who(&members, &seen, at(1200)), [1, 2, 3], "the leader is the last to take over");
     members[1].applied = Probe::Unreadable("off".to_owned());
-    assert_eq!(who(&members, &seen, at(0)), [3], "at once where it is away");
+    assert_eq!(who(&members, &seen, at(0)), [3], "the next follower takes over immediately if the first is unreachable");
     members[2].learner = true;
-    assert_eq!(who(&members, &seen, at(0)), [1], "nobody else is there");
+    assert_eq!(who(&members, &seen, at(0)), [1], "the leader takes the backup if no other voter is available");
 }
 
 #[test]
@@ -65,14 +66,14 @@ fn only_one_takes_it_at_a_time() {
     let members = three();
     let due = NOON + 7200;
     let taking = record(NOON, Some((3, due - 60)));
-    assert_eq!(who(&members, &taking, due), [3], "it was cut short itself");
+    assert_eq!(who(&members, &taking, due), [3], "a member may restart its own interrupted backup");
     assert_eq!(who(&members, &taking, due + 3600), [1, 2, 3]);
     let mut without = members;
     without[2].applied = Probe::Unreadable("off".to_owned());
     assert_eq!(
         who(&without, &taking, due),
         [1, 2],
-        "it died in the middle of it"
+        "the other members take over if a member dies during its backup"
     );
     let of_before_a_recovery = record(NOON, Some((99, due - 60)));
     assert_eq!(who(&without, &of_before_a_recovery, due), [1, 2]);
@@ -85,7 +86,7 @@ fn a_clock_that_is_wrong_costs_one_copy_and_no_more() {
     assert_eq!(
         who(&members, &future, NOON),
         [1, 2, 3],
-        "nobody waits for ten days"
+        "a timestamp ten days in the future must not delay backups"
     );
     let ended = |end: RunEnd| BackupsSeen {
         taking: run(10_000, Some(end)),
@@ -111,11 +112,11 @@ fn a_clock_that_is_wrong_costs_one_copy_and_no_more() {
         taking: run(10_000, None),
         ..record(0, None)
     };
-    assert_eq!(then(&runs, 13_000), None, "one at a time");
+    assert_eq!(then(&runs, 13_000), None, "no backup starts while another is running");
     assert_eq!(
         then(&runs, 13_660),
         Some(Due::Take),
-        "it is gone without a word"
+        "a backup that never reported a result has timed out"
     );
 }
 
@@ -148,7 +149,7 @@ fn sending_keeps_no_copy_from_being_taken_and_is_tried_again() {
         sending,
         ..record(NOON, None)
     };
-    // What the last boot has left.
+    // Backups left over from the previous boot are uploaded after the startup delay.
     assert_eq!(at(&record(NOON, None), 59), None);
     assert_eq!(at(&record(NOON, None), 60), Some(Due::Send));
     let well = || Some(RunEnd::default());
@@ -173,7 +174,8 @@ fn sending_keeps_no_copy_from_being_taken_and_is_tried_again() {
     };
     assert_eq!(at(&failed(60), 1959), None);
     assert_eq!(at(&failed(60), 1960), Some(Due::Send));
-    // Gigabytes again and again would be the dearest way to have none there.
+    // A long failed upload is retried later, because repeatedly sending gigabytes in vain is
+    // expensive.
     assert_eq!(at(&failed(10_000), 15_999), None);
     assert_eq!(at(&failed(10_000), 16_000), Some(Due::Send));
 }
@@ -199,12 +201,12 @@ fn the_oldest_go_and_only_ours() {
     ];
     names.extend(others);
     assert!(others.iter().all(|name| !is_name(name)));
-    // The ninth is of a clock that was ahead.
+    // The backup dated the ninth comes from a clock that was ahead.
     let gone = |keep| superfluous(&names, NOON - 11 * 86_400, keep);
     assert_eq!(gone(9), [""; 0]);
     assert_eq!(gone(4), [&days[2]]);
     assert_eq!(gone(2), [&days[3], &days[1], &days[2]]);
-    assert_eq!(gone(0).len(), 4, "the one that was just taken stays");
+    assert_eq!(gone(0).len(), 4, "the backup that was just taken is always kept");
 }
 
 #[test]

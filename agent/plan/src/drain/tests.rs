@@ -68,7 +68,7 @@ impl Scenario {
                 return (end(second), drainer.take_events());
             }
         }
-        panic!("the drain does not end: {self:?}");
+        panic!("the drain never finished: {self:?}");
     }
 
     fn pass(
@@ -121,7 +121,8 @@ fn each_pod_gets_its_grace_period_from_its_own_eviction() {
     for (grace, allowed_at, stops_in, goes_down) in [
         (30, 0, 5, 5),
         (600, 0, 500, 500),
-        // A budget holds the pod beyond the drain timeout, and the pod then needs 45 s.
+        // A PodDisruptionBudget blocks the eviction beyond the drain timeout, and the pod then
+        // needs 45 s to stop.
         (600, 90, 45, 135),
         (600, 659, 600, 1259),
         // A pod that never disappears, as with a finalizer, gets at least the drain timeout.
@@ -148,8 +149,8 @@ fn the_grace_limit_is_configurable_and_reported() {
         events,
         [
             "pods to evict: db/pg-1",
-            "pods whose grace period is cut to 3600 s: db/pg-1",
-            "timed out after 3630 s; pods still on the node: db/pg-1"
+            "pods whose grace period is shortened to 3600 s: db/pg-1",
+            "drain timed out after 3630 s; pods still on the node: db/pg-1"
         ]
     );
 }
@@ -177,11 +178,11 @@ fn a_drain_timeout_without_a_budget_timeout_is_a_hard_limit() {
 #[test]
 fn volumes_get_two_minutes_to_detach() {
     for (detaches_in, goes_down, last_event) in [
-        (40, 45, "done: the pods have left"),
+        (40, 45, "done: all pods were evicted"),
         (
             NEVER,
             125,
-            "timed out after 125 s; volumes still attached: vol",
+            "drain timed out after 125 s; volumes still attached: vol",
         ),
     ] {
         let scenario = Scenario {
@@ -206,7 +207,7 @@ fn api_errors_are_retried_and_do_not_shorten_a_pods_time() {
         (0, 10..NEVER, GoesDown(1030), Cancelled(1030)),
         // A short outage, later than the budget timeout.
         (0, 700..705, GoesDown(900), GoesDown(900)),
-        // The last answer was a refusal.
+        // The last response before the outage refused the eviction.
         (NEVER, 10..NEVER, Cancelled(660), Cancelled(660)),
     ] {
         let scenario = Scenario {

@@ -2,12 +2,13 @@ use super::*;
 
 const MIB: u64 = 1 << 20;
 
-/// "name state alarms": `state` is `leads`, `follows`, `learns`, or `-` for silence.
+/// Builds an observed etcd cluster from rows of the form "name state alarms". The state is `leads`,
+/// `follows`, `learns`, or `-` for an unreachable member.
 fn seen(rows: &[&str], read: bool) -> EtcdSeen {
     let member = |(index, row): (usize, &&str)| {
         let words: Vec<_> = row.split(' ').collect();
         let answers = words[1] != "-";
-        let why = || "no answer within 5 s".to_owned();
+        let why = || "no response within 5 s".to_owned();
         MemberSeen {
             member: Member {
                 id: MemberId(index as u64 + 10),
@@ -40,7 +41,7 @@ fn seen(rows: &[&str], read: bool) -> EtcdSeen {
         read: if read {
             Probe::Seen(())
         } else {
-            Probe::Unreadable("no answer".to_owned())
+            Probe::Unreadable("no response".to_owned())
         },
     }
 }
@@ -57,27 +58,29 @@ fn all_causes_are_told_each_with_the_next_step() {
             &["cp1 leads", "cp2 follows", "cp3 -"],
             true,
             &[
-                "cp3 does not answer: no answer within 5 s / bring its machine up; if it is gone for good: machinectl etcd remove cp3",
+                "etcd member cp3 is not responding: no response within 5 s / start the member's machine; if it is permanently gone, run: machinectl etcd remove cp3",
             ],
         ),
         (
             &["cp1 follows", "cp2 -", "cp3 -"],
             false,
             &[
-                "etcd serves nothing: of 3 voters 1 answer, and 2 are needed / bring voters up; if they are gone for good: machinectl etcd recover",
-                "cp2 does not answer",
-                "cp3 does not answer",
+                "etcd cannot serve requests: 1 of 3 voters respond, and a quorum needs 2 / start \
+                 the machines of the etcd voters; if they are permanently gone, run: machinectl \
+                 etcd recover",
+                "etcd member cp2 is not responding",
+                "etcd member cp3 is not responding",
             ],
         ),
-        (&[], false, &["no member of etcd answers"]),
-        (&["cp1 follows"], true, &["no leader is known"]),
+        (&[], false, &["no etcd member is responding"]),
+        (&["cp1 follows"], true, &["etcd has no known leader"]),
         (
             &["cp1 leads NOSPACE", "cp2 learns CORRUPT"],
             true,
             &[
-                "cp1 raises the alarm NOSPACE / machinectl etcd defrag",
-                "cp2 has no vote yet",
-                "cp2 raises the alarm CORRUPT / its data differs",
+                "etcd member cp1 has raised the NOSPACE alarm / machinectl etcd defrag",
+                "etcd member cp2 is still a learner",
+                "etcd member cp2 has raised the CORRUPT alarm / this member's data differs",
             ],
         ),
     ] {
@@ -96,10 +99,10 @@ fn all_causes_are_told_each_with_the_next_step() {
 #[test]
 fn sizes_that_are_not_worth_their_members_are_told() {
     for (count, words) in [
-        (1, Some("one voter outlives none")),
-        (2, Some("two voters outlive none")),
+        (1, Some("a single etcd voter tolerates no failure")),
+        (2, Some("two etcd voters tolerate no failure")),
         (3, None),
-        (4, Some("4 voters outlive 1, as 3 do")),
+        (4, Some("4 etcd voters have a failure tolerance of 1, the same as 3 voters")),
         (5, None),
         (9, Some("seven are enough")),
     ] {

@@ -38,11 +38,11 @@ fn what_another_release_wrote_is_understood() {
             format!("\"{word}\"")
         );
     }
-    // A newer one may say more, and may say it otherwise.
+    // A newer release may add fields, or use a new format version.
     let more = frozen.replace("\"boot\"", "\"more\":1,\"boot\"");
     assert_eq!(MaintenanceLock::read(more.as_bytes()), Ok(expected));
     let why = MaintenanceLock::read(br#"{"version":2,"who":"cp2"}"#).unwrap_err();
-    assert!(why.contains("its version is 2"), "{why}");
+    assert!(why.contains("has format version 2"), "{why}");
     assert!(MaintenanceLock::read(b"junk").is_err());
 }
 
@@ -68,14 +68,14 @@ fn one_at_a_time_and_only_members_count() {
         (&Probe::Absent, Stand::Free(None)),
         (&seen(1), Stand::Ours(seen(1).seen().unwrap())),
         (&seen(2), Stand::Held(&maintenance_lock(2))),
-        // A learner is a member: what it is to become is not gone.
+        // A learner counts as an etcd member, so its lock is not considered abandoned.
         (&seen(3), Stand::Held(&maintenance_lock(3))),
         (&seen(9), Stand::Free(seen(9).seen())),
         (&unknown, Stand::Unknown("junk")),
     ] {
         assert_eq!(stand(&three, MemberId(1), maintenance_lock), expected);
     }
-    // Who has no vote, or the only one, goes as it likes; so does who is none of them.
+    // A learner, a machine that is not an etcd member, and a sole voter do not need the lock.
     for (members, own) in [(&three[..], 3), (&three[..], 9), (&three[1..], 2)] {
         assert_eq!(
             stand(members, MemberId(own), &seen(1)),
@@ -92,7 +92,7 @@ fn who_waits_is_told_for_whom_and_what_helps() {
     let maintenance_lock = maintenance_lock(2);
     assert_eq!(
         maintenance_lock.held(),
-        "cp2 holds the maintenance lock, to restart etcd, since 2026-11-21T00:00:00Z: one control plane at a time"
+        "cp2 holds the maintenance lock, to restart etcd, since 2026-11-21T00:00:00Z: only one control plane may be down at a time"
     );
     assert!(
         maintenance_lock
@@ -115,7 +115,7 @@ fn beside_one_that_leaves_nobody_is_removed_whom_the_rest_needs() {
             Probe::Absent
         },
     };
-    // Four are enough for one that is dead and one that leaves, three are not.
+    // With one dead member and one leaving member, five members keep a quorum, but three do not.
     let three = [member(1, true), member(2, true), member(3, false)];
     let five = [&three[..], &[member(4, true), member(5, true)]].concat();
     let leaves = |id| MaintenanceLock {
@@ -128,11 +128,12 @@ fn beside_one_that_leaves_nobody_is_removed_whom_the_rest_needs() {
     let why = refused(&three, &leaves(1)).unwrap();
     assert!(
         why.starts_with("cp1 holds the maintenance lock, to leave etcd")
-            && why.contains("of 3 voters 1 answer"),
+            && why.contains("only 1 of 3 etcd voters respond"),
         "{why}"
     );
     assert_eq!(refused(&five, &leaves(1)), None);
-    // It is the one that leaves; the turn's holder comes back; nobody has a turn.
+    // The removal is allowed if the removed member is the leaving one, if the lock holder only
+    // restarts, or if the lock is free.
     assert_eq!(refused(&three, &leaves(3)), None);
     assert_eq!(refused(&three, &maintenance_lock(1)), None);
     assert_eq!(removal_refused(&three, MemberId(3), None), None);

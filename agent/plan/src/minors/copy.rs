@@ -68,15 +68,15 @@ mod tests {
         let failed = |at| RunEnd {
             at,
             failed: Some(Failure {
-                why: "no room".to_owned(),
-                next: "make some".to_owned(),
+                why: "disk full".to_owned(),
+                next: "free up space".to_owned(),
             }),
             ..RunEnd::default()
         };
         assert_eq!(after(None), FreshCopy::OnItsWay);
         assert_eq!(
             after(Some(failed(NOW - 29))),
-            FreshCopy::Failed("no room; make some".to_owned())
+            FreshCopy::Failed("disk full; free up space".to_owned())
         );
         assert_eq!(after(Some(failed(NOW - 30))), FreshCopy::Missing);
     }

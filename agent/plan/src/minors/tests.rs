@@ -24,7 +24,8 @@ fn all() -> Image {
     image("v1.37.3 v1.36.8 v1.35.12", "v3.7.4 v3.6.18")
 }
 
-/// Of a machine that has been in a cluster with Kubernetes 1.35 and etcd 3.6.
+/// Returns the pinned versions of a machine that has run in a cluster with Kubernetes 1.35 and etcd
+/// 3.6.
 fn held(config: &MachineConfig) -> Pins {
     let runs = Pins::default().run(config.clone(), &image("v1.35.1", "v3.6.1"));
     Pins::default().holding(&runs, true, true)
@@ -60,7 +61,7 @@ fn a_new_machine_runs_what_its_config_names_and_one_in_a_cluster_what_it_ran() {
     let back = Pins::default()
         .holding(&Pins::default().run(new, &all()), true, true)
         .misfit(&old, &all());
-    assert!(back.unwrap().why.contains("does not go back to v1.35"));
+    assert!(back.unwrap().why.contains("cannot be downgraded to v1.35"));
 }
 
 #[test]
@@ -69,7 +70,8 @@ fn missing_versions_are_taken_from_etcd_data() {
     for (named, found, expected) in [
         ("v1.35", data(Some(6), Some(37)), [6, 37, 37, 37]),
         ("v1.36", data(Some(7), Some(36)), [7, 36, 36, 36]),
-        // The image has no etcd 3.5, and a config may name a newer Kubernetes than the data's.
+        // The image has no etcd 3.5, and the config may specify a newer Kubernetes version than the
+        // data has.
         ("v1.37", data(Some(5), Some(20)), [7, 37, 37, 37]),
         ("v1.35", data(None, None), [7, 35, 35, 35]),
     ] {
@@ -122,10 +124,10 @@ fn no_minor_is_left_out_and_nothing_is_newer_than_its_api_server() {
     let config = config("controlplane", "v1.35", "embedded");
     let config = held(&config).run(config, &all());
     for (part, minor, words) in [
-        (Part::ApiServer, 37, "would leave v1.36 out"),
-        (Part::Controllers, 36, "newer than its API server"),
-        (Part::Kubelet, 36, "newer than its API server"),
-        (Part::Etcd, 8, "has etcd 3.6, 3.7, and not 3.8"),
+        (Part::ApiServer, 37, "would skip v1.36"),
+        (Part::Controllers, 36, "newer than the machine's API server"),
+        (Part::Kubelet, 36, "newer than the machine's API server"),
+        (Part::Etcd, 8, "bundles etcd 3.6, 3.7, but not 3.8"),
     ] {
         let why = Raise { part, minor }
             .refusal(&config, &all().has())
@@ -161,8 +163,8 @@ fn an_update_needs_what_the_machine_runs_but_for_a_kubelet_that_the_cluster_has_
     assert_eq!(
         lacking("controlplane", own, later(), Some(37)),
         [
-            "has etcd 3.7, and this machine runs 3.6",
-            "has Kubernetes v1.36, v1.37, and this machine runs v1.35"
+            "bundles etcd 3.7, but this machine runs 3.6",
+            "bundles Kubernetes v1.36, v1.37, but this machine runs v1.35"
         ]
     );
     for (role, source) in [("worker", own), ("controlplane", registry)] {
@@ -220,7 +222,7 @@ fn nodes_that_would_stay_behind_are_named() {
     let said = skew::against(37, &nodes);
     assert!(
         said.len() == 2
-            && said[0].starts_with("node old has kubelet v1.33")
+            && said[0].starts_with("node old runs kubelet v1.33")
             && said[1].contains("theirs"),
         "{said:?}"
     );
@@ -251,7 +253,8 @@ fn a_minor_is_written_alone() {
 fn a_step_restarts_no_other_program_than_its_own() {
     use crate::render::{EtcdWish, static_pods};
 
-    // kubeadm sorts such arguments among its own until 1.35, and puts them behind those later.
+    // Up to 1.35, kubeadm sorts extra arguments in with its own; later versions append them. That
+    // difference must not restart other components.
     let more = "embedded, etcd: {extraArgs: {heartbeat-interval: '200'}}, \
         apiServer: {extraArgs: {event-ttl: 2h}}, scheduler: {extraArgs: {kube-api-burst: '50'}}";
     let config = config("controlplane", "v1.35", more);
