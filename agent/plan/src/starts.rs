@@ -303,14 +303,14 @@ mod tests {
         for start in [one.clone(), one.kept(), one.refused()] {
             assert_eq!(Start::read(&start.name(), &start.text()), Some(start));
         }
-        // As the boot loader has renamed it.
+        // The boot loader renames the file to count boot attempts.
         let tried = Start::read("machined-000001+1-2.conf", &one.text()).unwrap();
         assert!(tried.is_try() && !tried.is_refused());
         assert_eq!(tried.given_back().name(), "machined-000001+3-2.conf");
         let mut often = one.clone();
         for begun in 1.. {
             let Proof::Tried { left, done } = often.proof else {
-                panic!("nobody has kept it")
+                panic!("the entry was never marked good, so it must still be on trial")
             };
             often.proof = Proof::Tried {
                 left: left - 1,
@@ -322,7 +322,7 @@ mod tests {
                 (begun, one.name().len())
             );
             if often.is_refused() {
-                assert_eq!(begun, 9, "it has an end");
+                assert_eq!(begun, 9, "the number of boot attempts must be limited");
                 break;
             }
         }

@@ -104,22 +104,22 @@ mod tests {
             ),
             (
                 works(&["machined"], &[], false),
-                fails("kubelet does not run"),
+                fails("systemd unit kubelet is not running"),
             ),
-            (works(&[], &[], true), fails("kubelet, machined do not run")),
-            // etcd cannot serve where nobody is heard.
+            (works(&[], &[], true), fails("these systemd units are not running: kubelet, machined")),
+            // etcd cannot serve while the network is unreachable.
             (
                 works(&["machined", "kubelet"], &[], false),
-                Evidence::Silence("no IPv4 gateway answers".into()),
+                Evidence::Silence("no IPv4 gateway is responding".into()),
             ),
             (
                 works(&["machined", "kubelet"], &[], true),
-                fails("etcd does not answer"),
+                fails("etcd is not responding"),
             ),
         ] {
             assert_eq!(now.evidence(&before), evidence, "{now:?}");
         }
-        // A fault that the machine had before is no reason to go back.
+        // A failure that predates the upgrade is no reason to roll back.
         let broken = works(&[], &[], false);
         assert_eq!(broken.evidence(&broken), Evidence::Works);
     }

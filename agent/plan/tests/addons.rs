@@ -1,4 +1,5 @@
-//! The add-ons that every cluster gets, and what becomes of them where a config wants others.
+//! Tests the default add-ons, CoreDNS and kube-proxy, and how a config changes, replaces or
+//! disables them.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
@@ -18,7 +19,8 @@ use serde_json::{Value, json};
 
 const CONFIG: &str = include_str!("golden/v1.33.12-controlplane/config.yaml");
 
-/// The control plane's config of this version with these lines below `cluster`.
+/// Returns a control plane config with this version and image, and with `lines` inserted under
+/// `cluster`.
 fn config(version: &str, image: &str, lines: &str) -> MachineConfig {
     let text = CONFIG
         .replace("v1.33.12", version)
@@ -69,7 +71,7 @@ fn dns_is_on_every_node_and_a_pod_asks_its_own() {
     assert_eq!(container["imagePullPolicy"], "Never");
     let service = find(&desired, "Service kube-system/kube-dns");
     assert_eq!(service["spec"]["trafficDistribution"], "PreferSameNode");
-    // An API server that does not know the word refuses the object.
+    // An older API server does not know this value and would reject the object.
     let older = self::desired(&config("v1.33.12", "embedded", ""));
     let service = find(&older, "Service kube-system/kube-dns");
     assert_eq!(service["spec"]["trafficDistribution"], Value::Null);
@@ -93,7 +95,7 @@ fn what_another_config_had_of_dns_goes() {
     assert!(names(&off.objects.wanted).is_disjoint(&all));
     all.insert(DEPLOYMENT.to_owned());
     assert_eq!(names(&off.objects.unwanted), all);
-    // It is planned with the objects, and once.
+    // The deletion is planned together with the applied objects, and only once.
     let look = |applied| {
         let mut observed = Observed::default();
         observed.kube.applied = applied;
@@ -144,8 +146,8 @@ fn other_names_are_asked_of_the_machines_own_servers() {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         lines.collect::<Vec<_>>().join("\n")
     };
-    assert_eq!(text(&[]), "", "and CoreDNS starts all the same");
-    assert_eq!(text(&["127.0.0.53"]), "", "in a pod that is CoreDNS itself");
+    assert_eq!(text(&[]), "", "CoreDNS must start even without nameservers");
+    assert_eq!(text(&["127.0.0.53"]), "", "inside the pod, a loopback address is CoreDNS itself");
     assert_eq!(
         text(&["192.0.2.1", "2001:db8::1", "192.0.2.2", "192.0.2.3"]),
         "forward . 192.0.2.1 2001:db8::1 192.0.2.2 {\n   max_concurrent 1000\n}"
@@ -208,7 +210,7 @@ fn a_kube_proxy_that_is_off_leaves_nothing() {
     };
     let actions = vec![cleanup];
     assert_eq!(routes(&off, ProxyLeft::Rules), Verdict::Act { actions });
-    // While it runs it would only make them anew.
+    // A running kube-proxy would recreate the rules, so the cleanup waits.
     assert_eq!(routes(&off, ProxyLeft::Runs), Verdict::Settled);
     assert_eq!(routes(&off, ProxyLeft::Nothing), Verdict::Settled);
     assert_eq!(routes(&on, ProxyLeft::Rules), Verdict::Settled);

@@ -1,6 +1,7 @@
-//! The page that answers CIS' benchmark says of rendered files and arguments what is so.
+//! Checks the results in `docs/operations/cis.md` (the CIS Kubernetes Benchmark) against the
+//! rendered files and arguments.
 
-#![allow(clippy::unwrap_used, reason = "a test says what fails by failing")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod support;
 
@@ -12,7 +13,7 @@ use serde_json::Value;
 const PAGE: &str = include_str!("../../../docs/operations/cis.md");
 const PLAIN: &str = include_str!("golden/v1.37.3-controlplane/config.yaml");
 
-/// Each section of version 1.12, with the number of its points.
+/// The sections of benchmark version 1.12, each with its number of controls.
 #[rustfmt::skip]
 const SECTIONS: [(&str, usize); 16] = [
     ("1.1", 21), ("1.2", 30), ("1.3", 7), ("1.4", 2), ("2", 7), ("3.1", 3), ("3.2", 2), ("4.1", 10), ("4.2", 14), ("4.3", 1),
@@ -35,7 +36,7 @@ impl Machine {
         serde_saphyr::from_str(self.file(end).content.expose()).unwrap()
     }
 
-    /// The value of a static pod's argument; none is an empty one.
+    /// Returns the value of a static pod's argument, or an empty string if the argument is not set.
     fn argument(&self, pod: &str, name: &str) -> String {
         let pod = self.yaml(&format!("/{pod}.yaml"));
         let mut words = pod["spec"]["containers"][0]["command"]
@@ -46,7 +47,8 @@ impl Machine {
         value.unwrap_or_default().to_owned()
     }
 
-    /// Whether it meets a point, if files and arguments can show that.
+    /// Returns whether the machine meets a control, or `None` if files and arguments cannot show
+    /// that.
     fn meets(&self, point: &str) -> Option<bool> {
         let private = |end| self.file(end).mode == 0o600;
         let api = |name| self.argument("kube-apiserver", name);
@@ -138,14 +140,14 @@ impl Machine {
     }
 }
 
-/// Each point with its answer.
+/// Returns the documented result of each control.
 fn answers() -> BTreeMap<&'static str, &'static str> {
     let mut answers = BTreeMap::new();
     for row in PAGE.lines().filter_map(|line| line.strip_prefix("| ")) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         if row.starts_with(|first: char| first.is_ascii_digit()) {
             for point in cells[0].split(", ") {
-                assert_eq!(answers.insert(point, cells[2]), None, "{point} twice");
+                assert_eq!(answers.insert(point, cells[2]), None, "control {point} is listed twice");
             }
         }
     }
@@ -173,9 +175,9 @@ fn the_answers_are_what_is_rendered() {
             "yours ✓" => [Some(false), Some(true)],
             "differs ✓" => [Some(false); 2],
             "met" | "yours" | "differs" => [None; 2],
-            _ => panic!("{point}: {answer} is no answer"),
+            _ => panic!("control {point}: unknown result {answer}"),
         };
         let is = machines.each_ref().map(|machine| machine.meets(point));
-        assert_eq!(is, said, "{point}, by default and with the page's patch");
+        assert_eq!(is, said, "control {point}, by default and with the documented patch");
     }
 }

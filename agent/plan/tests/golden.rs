@@ -1,8 +1,8 @@
-//! Whole rendered trees, byte for byte.
+//! Compares all rendered files with golden files, byte for byte.
 //!
-//! Each folder of `tests/golden` has a `config.yaml`; the rest of it is what that config renders
-//! to. `UPDATE=1 cargo nextest run -p machine-plan` writes the folders anew: read the difference
-//! before committing it, since it is what every node of that version will get.
+//! Each directory in `tests/golden` holds a `config.yaml` and the files rendered from it. `UPDATE=1
+//! cargo nextest run -p machine-plan` regenerates them. Review the diff before you commit it,
+//! because every node of that version will get the change.
 
 #![allow(
     clippy::unwrap_used,
@@ -22,7 +22,7 @@ fn goldens() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// Everything in a folder, by path below it.
+/// Reads all files below a directory into `found`, keyed by relative path.
 fn tree(folder: &Path, below: &Path, found: &mut BTreeMap<String, String>) {
     for entry in std::fs::read_dir(folder.join(below)).unwrap() {
         let entry = entry.unwrap();
@@ -88,24 +88,24 @@ fn rendered_trees_are_the_goldens() {
     }
     assert!(
         wrong.is_empty(),
-        "{wrong}\nUPDATE=1 accepts what is rendered now"
+        "{wrong}\nrun with UPDATE=1 to accept the new output"
     );
-    assert!(cases >= 8, "the goldens are gone");
+    assert!(cases >= 8, "golden directories are missing");
 }
 
 fn first_difference(old: Option<&String>, new: Option<&String>) -> String {
     let (Some(old), Some(new)) = (old, new) else {
         return if old.is_some() {
-            "is no longer rendered"
+            "the file is no longer rendered"
         } else {
-            "is new"
+            "the file is new"
         }
         .to_owned();
     };
     let lines = old.lines().zip(new.lines()).enumerate();
     match lines.into_iter().find(|(_, (old, new))| old != new) {
         Some((number, (old, new))) => format!("line {}:\n- {old}\n+ {new}", number + 1),
-        None => "one is longer than the other".to_owned(),
+        None => "the files differ only in length".to_owned(),
     }
 }
 

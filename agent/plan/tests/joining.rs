@@ -1,6 +1,7 @@
-//! What a stock `kubeadm join` of each version reads of a cluster, and who it is when it does.
+//! Tests that a cluster has the objects and RBAC permissions that a stock `kubeadm join` of each
+//! version needs.
 //!
-//! The names are those that kubeadm asks for; a real one of 1.20 is asked in `just adapters`.
+//! The object names are those that kubeadm requests. `just adapters` also runs a real kubeadm 1.20.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
@@ -12,7 +13,7 @@ use machine_config::KubernetesVersion;
 use serde_json::Value;
 
 const CONFIG: &str = include_str!("golden/v1.20.2-controlplane/config.yaml");
-/// Whoever shows a token.
+/// The group of clients that authenticate with a bootstrap token.
 const JOINING: &str = "system:bootstrappers:kubeadm:default-node-token";
 const NODES: &str = "system:nodes";
 const ANYBODY: &str = "system:anonymous";
@@ -26,7 +27,8 @@ type Row = (
     &'static [&'static str],
 );
 
-/// `(first minor, first minor without it, namespace, ConfigMap, its key, who reads it)`.
+/// The ConfigMaps that kubeadm reads: `(first minor version, end of the range (exclusive),
+/// namespace, name, key, readers)`.
 const READ: &[Row] = &[
     (
         20,
@@ -68,7 +70,7 @@ const READ: &[Row] = &[
         "kubelet",
         &[JOINING, NODES],
     ),
-    // 1.23 asks for the name without a minor first, is refused, and asks for this one.
+    // 1.23 first requests the name without a version, is denied, and then requests this name.
     (
         23,
         24,
@@ -95,7 +97,7 @@ const READ: &[Row] = &[
     ),
 ];
 
-/// The roles of the whole cluster that a join needs, and who has them.
+/// The ClusterRoles that a join needs, each with the group that must be bound to it.
 const BOUND: &[(&str, &str)] = &[
     ("system:node-bootstrapper", JOINING),
     (
@@ -124,7 +126,7 @@ fn subjects(binding: &Value) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Who may read a ConfigMap by the roles and bindings of its namespace.
+/// Returns the subjects that the Roles and RoleBindings of a namespace allow to read a ConfigMap.
 fn readers<'a>(objects: &'a [Value], namespace: &str, map: &str) -> BTreeSet<&'a str> {
     let here = |kind: &'static str| {
         let is = move |object: &&Value| object["kind"] == kind;
@@ -161,7 +163,7 @@ fn every_version_finds_what_it_reads_and_may_read_it() {
                     && metadata["namespace"] == *namespace
                     && metadata["name"] == *name
             });
-            let map = map.unwrap_or_else(|| panic!("1.{minor}: no {name}"));
+            let map = map.unwrap_or_else(|| panic!("1.{minor}: ConfigMap {name} is missing"));
             let text = map["data"][*key].as_str();
             let text = text.unwrap_or_else(|| panic!("1.{minor}: {name} has no {key}"));
             serde_saphyr::from_str::<Value>(text).unwrap();
@@ -174,7 +176,7 @@ fn every_version_finds_what_it_reads_and_may_read_it() {
                     && object["roleRef"]["name"] == *role
                     && subjects(object).contains(who)
             });
-            assert!(bound, "1.{minor}: {who} has not {role}");
+            assert!(bound, "1.{minor}: {who} is not bound to {role}");
         }
     }
 }
@@ -189,7 +191,7 @@ fn every_version_can_decode_its_own_cluster_configuration() {
             .unwrap();
         let text = map["data"]["ClusterConfiguration"].as_str().unwrap();
         let found: Value = serde_saphyr::from_str(text).unwrap();
-        // What the kubeadm of that minor decodes; the others it refuses.
+        // The API versions that kubeadm of this minor version decodes. It rejects all others.
         let expected = match minor {
             20..=21 => &["v1beta2"][..],
             22..=26 => &["v1beta2", "v1beta3"],

@@ -1,4 +1,5 @@
-//! What is rendered for accepted configs, given to the programs that read it. See `just adapters`.
+//! Passes the files rendered from valid configs to the real programs that read them. Run with `just
+//! adapters`.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(
@@ -29,7 +30,8 @@ mod programs {
             Command::new(if there.exists() { there } else { name.into() })
         }
 
-        /// Every accepted document that is one of the version whose programs are here.
+        /// Returns every accepted config that is valid for the Kubernetes version of the test
+        /// binaries.
         fn configs() -> Vec<(String, MachineConfig)> {
             let version = std::env::var("KUBERNETES_VERSION").unwrap();
             let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -52,7 +54,7 @@ mod programs {
                     .find(|line| line.starts_with("  kubernetesVersion: "));
                 let now = format!("  kubernetesVersion: {version}");
                 let text = said.map_or(text.clone(), |said| text.replacen(said, &now, 1));
-                // Some have what only other versions know.
+                // Some configs use settings that only other versions support.
                 if let Ok(bundle) = machine_config::read(text.as_bytes()) {
                     configs.push((path.display().to_string(), bundle.config));
                 }
@@ -70,7 +72,7 @@ mod programs {
             file.map(|file| file.content.expose())
         }
 
-        /// Ends well; what it said.
+        /// Runs the command, asserts that it succeeds, and returns its stdout and stderr.
         fn takes(what: &str, mut command: Command) -> String {
             let ran = command.stdin(Stdio::null()).output().unwrap();
             let Output {
@@ -83,7 +85,7 @@ mod programs {
             said
         }
 
-        /// They read all their arguments before they say which version they are.
+        /// The components parse all their arguments before they handle `--version`.
         #[test]
         fn every_static_pod_starts_with_its_arguments() {
             let mut pods = 0;
@@ -117,7 +119,7 @@ mod programs {
                 machine_pki::Authority::generate(machine_pki::AuthorityKind::Kubernetes, now);
             std::fs::write(at("ca.crt"), authority.unwrap().certificate_pem()).unwrap();
             let ca = at("ca.crt").display().to_string();
-            // keepalived wants one that is there.
+            // keepalived requires an interface that exists.
             let cards = std::fs::read_dir("/sys/class/net").unwrap();
             let mut cards = cards.map(|card| card.unwrap().file_name().into_string().unwrap());
             let card = cards.find(|card| card != "lo").unwrap();
@@ -149,7 +151,7 @@ mod programs {
             assert!(seen.iter().all(|count| *count > 0), "{seen:?}");
         }
 
-        /// It judges what it is given before it writes it down, and ends then.
+        /// With `--write-config-to`, kube-proxy validates its configuration, writes it and exits.
         #[test]
         fn kube_proxy_takes_its_configuration() {
             let scratch = tempfile::tempdir().unwrap();
@@ -174,7 +176,8 @@ mod programs {
             assert!(seen >= 8, "{seen}");
         }
 
-        /// It goes on to what is not here: certificates, a container runtime.
+        /// The kubelet has accepted its configuration if it goes on to fail on the missing CA
+        /// certificate.
         #[test]
         fn kubelet_takes_its_configuration() {
             let scratch = tempfile::tempdir().unwrap();
@@ -184,7 +187,7 @@ mod programs {
                 .filter(|(_, config)| config.role().has_node())
             {
                 let files = support::files(&config);
-                // Where this test runs is not asked.
+                // The test must not depend on the host's cgroup version.
                 let text = find(&files, "kubelet/config.yaml").unwrap();
                 let text = text.replace("failCgroupV1: true", "failCgroupV1: false");
                 std::fs::write(at("config.yaml"), text).unwrap();

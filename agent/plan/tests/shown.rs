@@ -1,4 +1,4 @@
-//! What `plan -o json` shows keeps its form: other people's programs read it.
+//! Tests that the output of `plan -o json` keeps its format, because other programs depend on it.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 

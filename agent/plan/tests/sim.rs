@@ -1,45 +1,84 @@
-//! A model of several machines and the etcd cluster that they form, around the real planner. A
-//! schedule is drawn from a seed: things happen to machines in any order, then all faults end, and
-//! within a bounded number of rounds all must be one cluster.
+//! A deterministic simulation of several machines and their etcd cluster, driven by the real
+//! planner. Each seed generates a schedule of random events. After the last event all faults end,
+//! and the machines must converge to one cluster within a bounded number of rounds.
 //!
-//! A third of the schedules is of machines of role `etcd`, whose members are units, which have no API
-//! server, and which find each other by their documents' list.
+//! A third of the schedules use machines of role `etcd`. These run etcd as a systemd unit, have no
+//! API server, and find each other through the member list in their config.
 //!
-//! Modelled: etcd's membership with learners, logs that catch up, members that are heard of only after
-//! they have begun, its strict check, and what it refuses to begin with; kubelet, the unit that every second
-//! machine's member is, and the API server, as processes that take a while and are killed; the endpoint, which other members are found through.
-//! Looks that are old when they are acted on, that are put together from an old list and a newer disk, or
-//! in which nobody answered; agents killed before an effect, after it and while it is on its way; power,
-//! partitions, slow disks, clocks that jump; etcd's data, the ledger or both lost; a machine replaced
-//! under another name, another address or both, or set up by mistake under another's name. Orders:
-//! bootstrap, removal of dead members and by force of live ones, leave and discard; reboot, shutdown,
-//! upgrade, rollback and reset as records, step by step, forced or called off; a medium that renews; another document, another address with or
-//! without the last one, and whatever `status` says is next. Members find each other where the list has
-//! them: what they tell each other arrives as long as one of the two finds the other, as with etcd's own
-//! streams and posts.
+//! # What is modeled
 //!
-//! Never: two clusters; the quorum lost, or risked by one more member, by our own act on what is so; two
-//! machines away at once by our own act; a member that begins anew; a member taken out whose data is
-//! there; a second learner asked for; a vote forgotten or remembered too soon; a learner, or another's
-//! member, listed elsewhere; a voter's data wiped unforced; a start prepared for an order that is no more; a
-//! renewal left half done. In the end: no order open; every machine a voter that remembers it, is listed where it is,
-//! runs by the document accepted last and serves the API; nobody else a member; the order done; nobody's
-//! turn.
+//! - etcd membership: learners, logs that catch up, members whose name is known only after they
+//!   start, the strict reconfiguration check, and the conditions under which a member refuses to
+//!   start. Members find each other at their listed peer URLs. As with etcd's streams and posts,
+//!   messages get through if either member can find the other.
+//! - The kubelet, the etcd unit (on every second machine) and the API server, as processes that
+//!   take time to start and can be killed. Machines discover other members through the cluster
+//!   endpoint.
+//! - Observations that are stale when acted on, that combine an old member list with newer disk
+//!   state, or in which no member responded.
+//! - Agents that are killed before an action, after it, or while its request is in flight.
+//! - Power cuts, network partitions, slow disks and clock jumps.
+//! - Loss of the etcd data, the ledger or both.
+//! - A machine that is replaced with a new name, a new address or both, or is set up with another
+//!   machine's name by mistake.
+//! - etcd operations: bootstrap, removal of dead members, forced removal of live members, leave and
+//!   discard.
+//! - Reboot, shutdown, upgrade, rollback and reset, as records that are executed step by step and
+//!   may be forced or canceled.
+//! - A reinstall that keeps data, a config change, an address change with or without keeping the
+//!   old address, and an operator who follows the next step in `status`.
 //!
-//! Not modelled, for decision 9 names them as what the planner alone cannot see to: bootstrap ordered on
-//! two machines before either has begun; data discarded, or a leave ordered, while another machine has such
-//! an order, or a member with data taken out by force meanwhile or while another's data is gone; a reboot,
-//! or a changed manifest, while nobody answers. Nor a cluster whose majority is lost for good; a disk lost
-//! while another voter is between two addresses; an address changed while a voter's data is gone, or the
-//! last change is not done; etcd's directory emptied under a learner, or under an etcd of a machine whose
-//! ledger is lost; a ledger lost while the request to take its member out is on its way; a
-//! founder's data alone lost while its order is open and it has not yet seen itself in the list, though
-//! others have joined; a founder taken out by force before it knows who it is; addresses of two machines
-//! changed at once, or that of a learner whose ledger alone is lost; all others taken
-//! out by force before a member has heard of its vote.
+//! # What must never happen
 //!
-//! `SIM_SEED=n` runs one schedule, and prints it as short as it can be if it goes wrong. `SIM_COUNT=n`
-//! runs so many, from `SIM_FIRST` or from a seed that the clock gives.
+//! - A second cluster starts.
+//! - An action planned from accurate observations loses quorum, or risks it by adding a member.
+//! - Our actions make two machines unavailable at once.
+//! - A member starts again without its data, or is removed while its data exists.
+//! - A second learner is requested.
+//! - A machine forgets that it is a voter, or records that too early.
+//! - The peer URL of a learner or of another machine's member is changed.
+//! - A voter's data is wiped without force.
+//! - A boot stays prepared for an operation that no longer exists.
+//! - A reinstall is left incomplete.
+//!
+//! # What must hold at the end
+//!
+//! - No operation or bootstrap is pending, and the maintenance lock is free.
+//! - Every machine is a voter, has recorded that, is listed at its current address, runs the last
+//!   accepted config and serves the API.
+//! - There are no other members.
+//!
+//! # What is not modeled
+//!
+//! The planner alone cannot handle these cases; see `docs/decisions/0009-etcd-membership.md`:
+//!
+//! - A bootstrap is requested on two machines before either has started etcd.
+//! - A discard or leave is requested while another machine has such an operation pending.
+//! - A member with data is removed by force during such an operation, or while another member's
+//!   data is lost.
+//! - A reboot or a manifest change happens while no member responds.
+//!
+//! These cases are also left out:
+//!
+//! - The cluster loses its majority permanently.
+//! - A disk is lost while another voter is changing its address.
+//! - An address changes while a voter's data is lost, or before the previous address change is
+//!   complete.
+//! - The etcd directory is emptied under a running learner, or under a running etcd whose machine
+//!   has lost its ledger.
+//! - A ledger is lost while the request to remove that machine's member is in flight.
+//! - The first member loses only its data after others have joined, while its bootstrap is pending
+//!   and before it has seen itself in the member list.
+//! - The first member is removed by force before it has recorded its member ID.
+//! - Two machines change their addresses at once, or a learner that has lost only its ledger
+//!   changes its address.
+//! - All other members are removed by force before a member learns of its promotion.
+//!
+//! # Running
+//!
+//! `SIM_SEED=n` runs one schedule and, if it fails, prints it shrunk to as few steps as possible.
+//! `SIM_COUNT=n` runs `n` schedules, starting at seed `SIM_FIRST` or at a seed derived from the
+//! clock.
 
 #[path = "sim/agent.rs"]
 mod agent;
@@ -68,26 +107,26 @@ use std::time::{Duration, Instant};
 use schedule::Schedule;
 use world::{Outcome, World};
 
-/// Schedules of an ordinary run.
+/// The number of schedules that run by default.
 const SCHEDULES: u64 = 3_000;
 
-/// Seeds that a thread takes at a time.
+/// The number of seeds that a thread claims at a time.
 const CHUNK: u64 = 100;
 
 fn number(name: &str) -> Option<u64> {
     #[expect(
         clippy::disallowed_methods,
-        reason = "which schedules are run is no input of a plan"
+        reason = "the choice of schedules is not a planner input"
     )]
     let value = std::env::var(name).ok()?;
     let number = value.parse();
-    Some(number.unwrap_or_else(|_| panic!("{name}={value}: a number is wanted")))
+    Some(number.unwrap_or_else(|_| panic!("{name}={value}: expected a number")))
 }
 
 fn now() -> Instant {
     #[expect(
         clippy::disallowed_methods,
-        reason = "how long schedules are run is no input of a plan"
+        reason = "the duration of the test run is not a planner input"
     )]
     Instant::now()
 }
@@ -95,25 +134,24 @@ fn now() -> Instant {
 fn epoch() -> Duration {
     #[expect(
         clippy::disallowed_methods,
-        reason = "which schedules are run is no input of a plan"
+        reason = "the choice of schedules is not a planner input"
     )]
     let now = std::time::SystemTime::now();
     now.duration_since(std::time::UNIX_EPOCH)
         .unwrap_or_default()
 }
 
-/// Says how it went wrong, in as few steps as possible.
+/// Shrinks the failing schedule and describes the violation, with a trace.
 fn report(seed: u64) -> String {
     let found = Schedule::of_seed(seed);
     let rule = |s: &Schedule| World::run(s, false).breach.map(|b| b.rule);
     let broken = rule(&found);
     let least = shrink::shrunk(&found, |s| rule(s) == broken);
     let Outcome { breach, story, .. } = World::run(&least, true);
-    let breach = breach.expect("it fails");
+    let breach = breach.expect("the shrunk schedule still fails");
     let story: String = story.iter().map(|line| format!("{line}\n")).collect();
     format!(
-        "seed {seed}: {}: {}\n{least}what was done:\n{story}\
-         again: SIM_SEED={seed} cargo nextest run -p machine-plan --test sim --no-capture\n",
+        "seed {seed}: {}: {}\n{least}trace:\n{story}to reproduce: SIM_SEED={seed} cargo nextest run -p machine-plan --test sim --no-capture\n",
         breach.rule, breach.how
     )
 }
@@ -156,7 +194,7 @@ fn machines_become_one_cluster_whatever_happens_on_the_way() {
         let running: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         let ended = running
             .into_iter()
-            .map(|thread| thread.join().expect("a thread"));
+            .map(|thread| thread.join().expect("a simulation thread panicked"));
         ended.flatten().collect()
     });
     let (run, seconds) = (
@@ -165,7 +203,7 @@ fn machines_become_one_cluster_whatever_happens_on_the_way() {
     );
     let pace = run as f64 / seconds * 60.0;
     println!(
-        "{run} schedules in {seconds:.1} s, {pace:.0} a minute; at most {} rounds to become one",
+        "{run} schedules in {seconds:.1} s, {pace:.0} per minute; at most {} rounds to converge",
         most.into_inner()
     );
     if let Some(seed) = found.iter().min() {

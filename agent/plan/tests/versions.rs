@@ -1,4 +1,5 @@
-//! What must hold for every version, not only for those with a golden.
+//! Tests rendering rules that hold for every Kubernetes version, including versions without golden
+//! files.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
@@ -31,7 +32,7 @@ fn content(minor: u16, image: &str, path: &str) -> String {
         .to_owned()
 }
 
-/// `(flag, file, first minor whose binary refuses it)`.
+/// `(flag, file, first minor version that rejects the flag)`.
 const REFUSED: &[(&str, &str, u16)] = &[
     ("--insecure-port=", "kube-apiserver.yaml", 24),
     ("--port=", "kube-controller-manager.yaml", 24),
@@ -50,14 +51,15 @@ fn no_binary_is_given_a_flag_it_refuses() {
                 let text = content(minor, image, file);
                 assert!(
                     !text.contains(flag),
-                    "1.{minor} {file}: {flag} is gone since 1.{from}"
+                    "1.{minor} {file}: {flag} was removed in 1.{from}"
                 );
             }
         }
     }
 }
 
-/// An API server that ends at once answers "apiserver is shutting down" to whom a load balancer has just sent there.
+/// Without the delay, a client that a load balancer has just routed to the API server gets
+/// "apiserver is shutting down".
 #[test]
 fn an_api_server_serves_until_load_balancers_have_seen_that_it_goes() {
     for (cluster, delay) in [
@@ -72,7 +74,7 @@ fn an_api_server_serves_until_load_balancers_have_seen_that_it_goes() {
             Some("8s"),
         ),
         ("controlPlaneEndpoint: 192.0.2.10", None),
-        // Nobody else could take it over.
+        // There is no other control plane to fail over to.
         (
             "controlPlaneEndpoint: api.demo.example\n  controlPlanes: [192.0.2.10]",
             None,
@@ -92,7 +94,8 @@ fn an_api_server_serves_until_load_balancers_have_seen_that_it_goes() {
     }
 }
 
-/// Whoever runs 3.5.0 to 3.5.2 loses data when a machine ends under load; 1.22 and 1.23 were released with them.
+/// etcd 3.5.0 to 3.5.2 can lose data if a machine crashes under load. Kubernetes 1.22 and 1.23 were
+/// released with those versions.
 #[test]
 fn no_registrys_etcd_is_one_that_loses_data() {
     for minor in KubernetesVersion::OLDEST_MINOR..=KubernetesVersion::NEWEST_MINOR {
@@ -106,7 +109,7 @@ fn no_registrys_etcd_is_one_that_loses_data() {
     }
 }
 
-/// A crash loop is seen, and quoted, by what kubelet keeps there.
+/// The agent detects crash loops and quotes their logs from this directory.
 #[test]
 fn logs_of_pods_are_read_where_kubelet_is_told_to_keep_them() {
     let logs = |kubelet: &str| {
@@ -133,7 +136,8 @@ fn etcd_is_given_flags_by_the_etcd_that_runs() {
             "1.{minor}"
         );
         assert!(!embedded.contains("--experimental-"), "1.{minor}");
-        // kubeadm's is 3.6 from 1.34, and 3.7 exits on an experimental flag.
+        // kubeadm uses etcd 3.6 from Kubernetes 1.34, and etcd 3.7 exits if it gets an experimental
+        // flag.
         let registry = content(minor, "registry.example.org/k8s", "etcd.yaml");
         assert_eq!(
             registry.contains("--feature-gates="),
@@ -196,21 +200,22 @@ fn a_manifest_has_one_uid_for_its_content() {
         pods.map(|pod| uid(pod.content.expose()))
             .collect::<BTreeSet<_>>()
     };
-    assert_eq!(of(&base).len(), 4, "each pod has its own");
-    assert_eq!(of(&base), of(&base), "and keeps it");
+    assert_eq!(of(&base).len(), 4, "each pod has a distinct UID");
+    assert_eq!(of(&base), of(&base), "UIDs are stable");
     let changed =
         format!("{base}  scheduler:\n    extraArgs:\n    - name: v\n      value: \"2\"\n");
     let common = of(&base).intersection(&of(&changed)).count();
-    assert_eq!(common, 3, "only the changed pod has another");
+    assert_eq!(common, 3, "only the changed pod gets a new UID");
     let other_node = base.replace("hostname: cp1", "hostname: cp2");
     assert_eq!(
         of(&base).intersection(&of(&other_node)).count(),
         0,
-        "no two nodes share one"
+        "two nodes never share a UID"
     );
 }
 
-/// Programs end on settings that exclude each other: what the document says takes the place of ours.
+/// Components exit if they get mutually exclusive settings, so a setting in the config replaces our
+/// conflicting default.
 #[test]
 fn a_default_gives_way_to_what_excludes_it() {
     let list =
@@ -242,7 +247,7 @@ fn a_default_gives_way_to_what_excludes_it() {
     }
 }
 
-/// Where a worker's agent looks for a node that takes its pods.
+/// A worker's agent lists the nodes to check that another node can take its pods.
 #[test]
 fn workers_may_read_nodes_whatever_the_network_is() {
     for network in ["bridge", "none"] {
@@ -260,7 +265,7 @@ fn workers_may_read_nodes_whatever_the_network_is() {
     }
 }
 
-/// What a config says is what the program gets.
+/// The component must receive the value exactly as the config has it.
 #[test]
 fn dollar_signs_of_a_config_stay_what_they_are() {
     let args =

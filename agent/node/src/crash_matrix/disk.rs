@@ -1,8 +1,10 @@
-//! What a disk may have after the end of a process, or of the power, between any two steps.
+//! Computes the states that a disk can be in after a process is killed or the power is cut between
+//! any two steps.
 //!
-//! A killed process leaves all steps that it has taken. After a power cut a name that was made, renamed
-//! or removed is there or not, by itself, unless its folder was synced after that; bytes are there,
-//! half there or not, unless their file was synced after that.
+//! A killed process leaves the results of all its steps. After a power cut, each created, renamed
+//! or removed directory entry is independently kept or lost, unless its directory was synced
+//! afterwards. File contents are complete, half written or missing, unless the file was synced
+//! afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -11,10 +13,10 @@ use std::path::{Path, PathBuf};
 
 use crate::durable::steps::Step;
 
-/// Where the agent keeps anything.
+/// The directories in which the agent stores files.
 const ROOTS: [&str; 3] = ["/etc", "/run", "/var/lib"];
 
-/// What is at a path, with its mode.
+/// A directory, file or symlink, with its mode and content.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AtPath {
     Folder(u32),
@@ -22,10 +24,10 @@ pub(crate) enum AtPath {
     Link(PathBuf),
 }
 
-/// All of it.
+/// A snapshot of a directory tree.
 pub(crate) type Tree = BTreeMap<PathBuf, AtPath>;
 
-/// What is below these folders, as it is now.
+/// Reads the current contents of these directories.
 pub(crate) fn read(roots: &[&Path]) -> Tree {
     let mut tree = Tree::new();
     let mut left: Vec<PathBuf> = roots.iter().map(|root| PathBuf::from(*root)).collect();
@@ -48,7 +50,7 @@ pub(crate) fn read(roots: &[&Path]) -> Tree {
     tree
 }
 
-/// Makes what is below these folders this.
+/// Replaces the contents of these directories with `tree`.
 pub(crate) fn put(roots: &[&Path], tree: &Tree) {
     for root in roots {
         for entry in std::fs::read_dir(root).into_iter().flatten() {
@@ -80,12 +82,12 @@ pub(crate) fn put(roots: &[&Path], tree: &Tree) {
     }
 }
 
-/// A machine's folders.
+/// Returns the machine's root directories.
 pub(crate) fn roots() -> [&'static Path; 3] {
     ROOTS.map(Path::new)
 }
 
-/// What a process leaves that ends after these steps.
+/// Returns the disk state after a process is killed following these steps.
 pub(crate) fn killed(before: &Tree, steps: &[Step]) -> Tree {
     let (mut disk, changes) = Disk::run(before, steps);
     for change in changes.iter().flatten() {
@@ -94,7 +96,7 @@ pub(crate) fn killed(before: &Tree, steps: &[Step]) -> Tree {
     disk.tree()
 }
 
-/// All that may be there when the power goes after these steps.
+/// Returns every possible disk state after a power cut following these steps.
 pub(crate) fn cut(before: &Tree, steps: &[Step]) -> BTreeSet<Tree> {
     let (disk, changes) = Disk::run(before, steps);
     let changes: Vec<&Change> = changes.iter().flatten().collect();
@@ -108,7 +110,7 @@ pub(crate) fn cut(before: &Tree, steps: &[Step]) -> BTreeSet<Tree> {
         };
         match change {
             Change::Enter(name, _) | Change::Leave(name) => synced(name.0),
-            // One step, in both folders or in none: file systems with a journal keep it so.
+            // A rename is atomic across both directories, as journaling file systems guarantee.
             Change::Move(from, to) => synced(from.0) || synced(to.0),
             Change::Fill(id, _) => synced(*id),
             Change::Sync(_) => true,
@@ -129,12 +131,12 @@ pub(crate) fn cut(before: &Tree, steps: &[Step]) -> BTreeSet<Tree> {
     });
     let ways: Vec<usize> = ways.collect();
     let all: usize = ways.iter().product();
-    assert!(all <= 4096, "{all} ways: {steps:?}");
+    assert!(all <= 4096, "too many disk states ({all}) after steps {steps:?}");
     (0..all)
         .map(|mut which| {
             let mut level = vec![2; changes.len()];
             for (at, ways) in open.iter().zip(&ways) {
-                // Of a name there is nothing between kept and lost.
+                // A directory entry is either kept or lost, never partly written.
                 level[*at] = (which % ways) * if *ways == 2 { 2 } else { 1 };
                 which /= ways;
             }
@@ -147,10 +149,10 @@ pub(crate) fn cut(before: &Tree, steps: &[Step]) -> BTreeSet<Tree> {
         .collect()
 }
 
-/// A name in a folder.
+/// A directory entry: the directory's inode number and a file name.
 type Name = (usize, OsString);
 
-/// A step, in terms of what was there when it was taken.
+/// A step, with its paths resolved to the inodes that existed when it ran.
 enum Change {
     Enter(Name, usize),
     Move(Name, Name),
@@ -163,12 +165,13 @@ enum Change {
 struct Disk {
     names: BTreeMap<Name, usize>,
     things: Vec<AtPath>,
-    /// Those of them that are no part of what was read: the way to it.
+    /// The inodes of parent directories that only lead to the snapshot and are not part of it.
     way: BTreeSet<usize>,
 }
 
 impl Disk {
-    /// The disk as it was, and what each step does to it; none where it has nothing to do.
+    /// Returns the initial disk and the change that each step makes, or `None` for a step without
+    /// effect.
     fn run(before: &Tree, steps: &[Step]) -> (Self, Vec<Option<Change>>) {
         let mut disk = Self::default();
         disk.things.push(AtPath::Folder(0o755));
@@ -192,7 +195,8 @@ impl Disk {
             }
             changes.push(change);
         }
-        // What things there ever were is no part of what is kept: names are.
+        // Keep every inode that was ever created, but empty. Only the directory entries decide
+        // which inodes survive.
         let made = now.things.split_off(disk.things.len()).into_iter();
         disk.things.extend(made.map(|kept| match kept {
             AtPath::File(mode, _) => AtPath::File(mode, Vec::new()),
@@ -225,7 +229,7 @@ impl Disk {
 
     fn enter(&mut self, path: &Path, thing: AtPath) -> Option<Change> {
         let name = self.name(path);
-        let name = name.unwrap_or_else(|| panic!("nothing is known of {}", path.display()));
+        let name = name.unwrap_or_else(|| panic!("the parent directory of {} is not in the model", path.display()));
         if self.names.contains_key(&name) {
             return None;
         }
@@ -248,7 +252,8 @@ impl Disk {
         }
     }
 
-    /// `level`: 0 it is lost, 2 it is kept, 1 half of the bytes are.
+    /// Applies a change. `level` is 0 if the change is lost, 1 if half of its bytes are written,
+    /// and 2 if it is kept.
     fn apply(&mut self, change: &Change, level: usize) {
         if level == 0 {
             return;
@@ -262,7 +267,7 @@ impl Disk {
             }
             Change::Leave(name) => {
                 let id = self.names.get(name).copied();
-                // A folder that something is in stays.
+                // A directory that is not empty is not removed.
                 if self.names.keys().all(|(above, _)| Some(*above) != id) {
                     self.names.remove(name);
                 }
@@ -320,10 +325,10 @@ fn a_replaced_file_is_the_old_or_the_new_and_nothing_else() {
     assert_eq!(
         last,
         ["new!".to_owned()].into(),
-        "once acknowledged it lasts"
+        "a completed replacement must be durable"
     );
-    // The model finds what is wrong: without the file's own sync it may be torn, without the folder's
-    // it may be the old one.
+    // Check that the model detects missing syncs. Without the file's sync the content may be torn,
+    // and without the directory's sync the old file may remain.
     let synced = |step: &Step| matches!(step, Step::Sync(_));
     let careless: Vec<_> = steps.iter().filter(|step| !synced(step)).cloned().collect();
     let torn: BTreeSet<_> = cut(&before, &careless).iter().map(there).collect();

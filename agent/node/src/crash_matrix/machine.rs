@@ -1,5 +1,5 @@
-//! A machine for the agent's real hands: a host name, a network and folders of its own, with systemd
-//! beside it. They end with the thread.
+//! A test machine for the agent's real adapters, with its own hostname, network and directories,
+//! and a systemd. Its namespaces are destroyed when the thread exits.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,10 +23,10 @@ use crate::testing::cluster;
 use crate::testing::kubernetes_version;
 use crate::{Node, facts};
 
-/// Where the agent's state is.
+/// The agent's state directory.
 pub(super) const STATE: &str = "/var/lib/machined";
 
-/// This machine's address in its network, and the one that control planes hold by turns.
+/// Sets up the machine's network. `VIRTUAL_IP` is in the same subnet.
 const NETWORK: &str = "set -e
 ip link set lo up
 ip link add here type veth peer name there
@@ -39,7 +39,7 @@ const FOLDERS: &str = "set -e
 mount --make-rprivate /
 for folder in /etc /run /var/lib; do mount -t tmpfs none $folder; done";
 
-/// What systemd knows.
+/// The units that the test's systemd knows.
 static UNITS: [&str; 10] = [
     "systemd-modules-load.service",
     "systemd-sysctl.service",
@@ -53,7 +53,7 @@ static UNITS: [&str; 10] = [
     "machined-etcd-restore.service",
 ];
 
-/// A story on a machine of its own.
+/// Runs a test in new mount, network and hostname namespaces.
 pub(super) fn alone<B, S>(
     bench: impl FnOnce() -> B + Send + 'static,
     story: impl FnOnce(Bench) -> S + Send + 'static,
@@ -61,16 +61,16 @@ pub(super) fn alone<B, S>(
     B: Future<Output = Bench>,
     S: Future<Output = ()>,
 {
-    // Looks are large in a build that is not optimized.
+    // The observation futures need a large stack in unoptimized builds.
     let thread = std::thread::Builder::new().stack_size(64 << 20);
     let thread = thread.spawn(|| {
         let own = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS;
-        unshare(own).expect("make a machine of its own: run as root");
+        unshare(own).expect("cannot create namespaces: run as root");
         sh(NETWORK);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
         runtime.block_on(async {
-            // It has to see the host's own folders to start.
+            // systemd needs the host's directories to start, so start it before mounting over them.
             let bench = bench().await;
             bench.write(&UNITS.map(|unit| (unit, Behaviour::Works)));
             sh(FOLDERS);
@@ -82,7 +82,7 @@ pub(super) fn alone<B, S>(
     }
 }
 
-// It runs where this thread is.
+// Runs a shell script in this thread's namespaces.
 fn sh(script: &str) {
     let ran = Command::new("sh").args(["-c", script]).output().unwrap();
     assert!(
@@ -92,12 +92,12 @@ fn sh(script: &str) {
     );
 }
 
-/// The document of a control plane.
+/// Returns a control plane config.
 pub(super) fn document() -> String {
     cluster::cluster().control_plane.clone()
 }
 
-/// The same with a virtual IP, and with it a load balancer.
+/// Returns a control plane config with a virtual IP, which also enables the load balancer.
 pub(super) fn with_virtual_ip() -> String {
     let secrets = generate::secrets(std::time::SystemTime::now()).unwrap();
     let secrets = machine_config::read_secrets(secrets.expose().as_bytes()).unwrap();
@@ -116,7 +116,7 @@ pub(super) fn with_virtual_ip() -> String {
     documents.unwrap()[0].stream().expose().to_owned()
 }
 
-/// Those that a stage has to do with.
+/// The names of the units that a stage manages.
 pub(super) type Units = &'static [&'static str];
 
 pub(super) fn units(stage: Stage) -> Units {
@@ -129,17 +129,17 @@ pub(super) fn units(stage: Stage) -> Units {
     }
 }
 
-/// What lasts while an agent does not: the kernel's part and systemd's.
+/// Kernel and systemd state, which outlives the agent's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outside {
     pub(super) hostname: String,
     pub(super) routes: Vec<Route>,
-    /// Those that run or have failed.
+    /// The units that are active or have failed, with their states.
     pub(super) units: Vec<(&'static str, String)>,
 }
 
 impl Outside {
-    /// After a boot.
+    /// Returns the state after a boot.
     pub(super) fn fresh() -> Self {
         Self {
             hostname: "localhost".to_owned(),
@@ -150,7 +150,7 @@ impl Outside {
 
     pub(super) async fn look(bench: &Bench, which: Units) -> Self {
         let Probe::Seen(mut routes) = routes::look().await else {
-            panic!("the routes cannot be read")
+            panic!("cannot read the routes")
         };
         routes.sort();
         let mut units = Vec::new();
@@ -168,7 +168,7 @@ impl Outside {
         }
     }
 
-    /// Makes it so.
+    /// Puts the machine into this state.
     pub(super) async fn put(&self, bench: &Bench, which: Units) {
         facts::set_hostname(&self.hostname).unwrap();
         let now = Self::look(bench, which).await;
@@ -181,7 +181,7 @@ impl Outside {
             let (is, wanted) = (state(&now), state(self));
             match wanted.as_deref() {
                 _ if is == wanted => {}
-                // One that has failed is cleared by its start.
+                // Starting the unit clears a failed state.
                 None => {
                     bench.systemd.start(unit).await.unwrap();
                     bench.systemd.stop(unit).await.unwrap();
@@ -196,7 +196,7 @@ impl Outside {
     }
 }
 
-/// Has a unit that runs fail.
+/// Crashes a running unit and waits until it has failed.
 pub(super) async fn fail(bench: &Bench, unit: &str) {
     bench.crash(unit).await;
     let failed = async {
@@ -214,7 +214,7 @@ pub(super) struct Agent {
     pub(super) entry: Arc<Entry>,
 }
 
-/// What others would say to it.
+/// Adds mocked responses from other components to an observation.
 pub(super) type Played = fn(&Desired, &mut Observed);
 
 impl Agent {
@@ -236,7 +236,7 @@ impl Agent {
         }
     }
 
-    /// What one stage has to say of one look.
+    /// Observes the machine and returns the stage's verdict.
     pub(super) async fn look(&self, stage: Stage, played: Played) -> Verdict {
         let facts = self.node.facts(&self.entry);
         let bundle = &self.entry.bundle;
@@ -261,7 +261,7 @@ impl Agent {
         done.unwrap_or_else(|e| panic!("{action}: {e}"));
     }
 
-    /// Acts until the stage has nothing to do, and tells what it says then.
+    /// Executes actions until the stage plans no more, and returns its final verdict.
     pub(super) async fn settle(&self, stage: Stage, played: Played) -> Verdict {
         for _ in 0..20 {
             match self.look(stage, played).await {
@@ -273,11 +273,11 @@ impl Agent {
                 other => return other,
             }
         }
-        panic!("{stage:?} does not come to an end");
+        panic!("stage {stage:?} never settles");
     }
 }
 
-/// A machine at one moment.
+/// A snapshot of the machine's disk, kernel and systemd state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Moment {
     pub(super) disk: Tree,
@@ -293,7 +293,7 @@ impl Moment {
     }
 
     pub(super) async fn put(&self, bench: &Bench, which: Units) {
-        // The folders last: what a unit does when it is started is not what it did then.
+        // Restore the files last, because starting a unit may change them.
         self.outside.put(bench, which).await;
         disk::put(&disk::roots(), &self.disk);
     }

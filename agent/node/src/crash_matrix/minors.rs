@@ -1,4 +1,4 @@
-//! The minors that a machine keeps to, changed and ended after any step.
+//! Tests a crash after every step of changing the machine's pinned minor versions.
 
 use machine_plan::minors::Pins;
 
@@ -33,7 +33,7 @@ fn whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice() {
             );
             assert!(!open().change_pins(|pins| pins).unwrap());
             durable::remove(&folder.join("minors")).unwrap();
-            assert_eq!(open().pins(), found, "the copy, after step {count}");
+            assert_eq!(open().pins(), found, "the backup file, after step {count}");
         }
     }
 }

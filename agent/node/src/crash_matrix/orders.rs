@@ -1,4 +1,5 @@
-//! Each order from its record to logind, and back again: ended after every step on the disk.
+//! Tests a crash after every disk step of a machine operation, from writing its record to calling
+//! logind, and of canceling it.
 
 use std::path::Path;
 
@@ -20,7 +21,8 @@ const UNITS: [&str; 4] = [
     "machined-reset@stay.service",
 ];
 
-/// Gives it, and takes its steps as far as the disk lets them; `until`: the first that is not taken.
+/// Submits the operation, if one is given, and executes its actions until one fails. Stops before
+/// the first action that matches `until`.
 async fn carry_out(agent: &Agent, order: Option<&MachineOrder>, until: fn(&Action) -> bool) {
     if let Some(order) = order {
         agent.node.orders.give(order.clone()).unwrap();
@@ -34,7 +36,7 @@ async fn carry_out(agent: &Agent, order: Option<&MachineOrder>, until: fn(&Actio
     }
 }
 
-/// What a new run of the agent has systemd do with these folders.
+/// Restores this disk state, runs a new agent, and returns its requests to systemd.
 async fn found(bench: &Bench, tree: &Tree) -> Vec<String> {
     disk::put(&disk::roots(), tree);
     bench.asked();
@@ -72,7 +74,7 @@ fn tried(verb: MachineVerb, expected: &'static [&'static str]) {
             );
         };
 
-        // It is answered once it is written.
+        // The request is acknowledged once its record is written.
         steps::record(usize::MAX);
         Agent::start(&bench)
             .node
@@ -104,7 +106,7 @@ fn tried(verb: MachineVerb, expected: &'static [&'static str]) {
             }
         }
 
-        // Called off before its last step.
+        // Cancel the operation before its last step.
         disk::put(&disk::roots(), &start);
         let agent = Agent::start(&bench);
         carry_out(&agent, Some(&order), |action| {
@@ -135,7 +137,7 @@ fn tried(verb: MachineVerb, expected: &'static [&'static str]) {
         for count in 0..=taken.len() {
             let (must, when) = (
                 (count == taken.len()).then_some(false),
-                format!("called off, after step {count} of {taken:?}"),
+                format!("canceled, after step {count} of {taken:?}"),
             );
             whole_or_not(
                 &found(&bench, &disk::killed(&before, &taken[..count])).await,

@@ -1,11 +1,11 @@
-//! `docs/crash-matrix.md`, from the rows.
+//! Generates `docs/crash-matrix.md` from the rows of the matrix.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use super::rows;
 
-/// One effect.
+/// The matrix row of one effect.
 pub(super) struct Row {
     pub(super) object: &'static str,
     pub(super) cells: [Cell; 6],
@@ -22,23 +22,23 @@ impl Row {
     }
 }
 
-/// One moment at which it ends.
+/// The evidence that the agent recovers from a crash at one point of an effect.
 #[derive(Clone, Copy)]
 pub(super) enum Cell {
-    /// The row's tests have ended it there.
+    /// The row's tests crash the agent at this point.
     Green,
-    /// It holds for this reason.
+    /// Recovery is argued instead of tested.
     Rule(&'static Why),
 }
 
-/// Why a moment needs no trial of its own.
+/// The argument why a crash point needs no test of its own.
 pub(super) struct Why {
     word: &'static str,
     text: &'static str,
     tests: &'static [Test],
 }
 
-/// Where a test is: its file, and its function there.
+/// The file and function name of a test.
 #[derive(Clone, Copy)]
 pub(super) struct Test {
     file: &'static str,
@@ -59,42 +59,42 @@ const THREE: Test = test(
 );
 
 pub(super) const ONE_STEP: &Why = &Why {
-    word: "one step",
-    text: "It is one call of the kernel or one request that changes something: it is done or it is not, \
-           and the two are the cells beside this one.",
+    word: "atomic",
+    text: "The change is a single system call or request. It either happens or does not, and the neighboring cells cover both cases.",
     tests: &[],
 };
 
 pub(super) const API: &Why = &Why {
-    word: "the API",
-    text: "What the API server has acknowledged is in etcd's log, which etcd syncs before it answers; this \
-           machine keeps nothing of it, and the next look asks the API. So a power cut here is the agent's \
-           end and no more; with the only member of etcd here, what was acknowledged is there after it.",
+    word: "API server",
+    text: "The API server acknowledges a change only after etcd has synced it to its log. This machine \
+     stores nothing about the change, and the next reconcile pass queries the API. A power cut is \
+     therefore equivalent to killing the agent. Acknowledged changes survive even if this \
+     machine runs the only etcd member.",
     tests: &[KILLS],
 };
 
 pub(super) const CLUSTER: &Why = &Why {
-    word: "the members",
-    text: "A change of members is one entry of etcd's log, synced by a quorum before it is acknowledged; this \
-           machine keeps nothing of it, and the next look asks a member with a vote. So a power cut here is \
-           the agent's end and no more.",
+    word: "etcd membership",
+    text: "A membership change is one entry in etcd's log, which a quorum syncs before it is \
+     acknowledged. This machine stores nothing about the change, and the next reconcile pass \
+     queries a voting member. A power cut is therefore equivalent to killing the agent.",
     tests: &[KILLS, THREE],
 };
 
 pub(super) const TURN: &Why = &Why {
-    word: "the key",
-    text: "The maintenance lock is one key of etcd, and one transaction that changes it only where it is as it was seen, \
-           synced by a quorum before it is acknowledged; this machine keeps nothing of it, and the next look \
-           reads it by the quorum's word. So a power cut here is the agent's end and no more, and a request that \
-           arrives late changes nothing that was taken since.",
+    word: "lock key",
+    text: "The maintenance lock is one etcd key. It is changed by a compare-and-swap transaction, which \
+     a quorum syncs before it is acknowledged. This machine stores nothing about the lock, and \
+     the next reconcile pass reads it with a quorum read. A power cut is therefore equivalent to \
+     killing the agent, and a delayed request cannot change a lock that was acquired since.",
     tests: &[],
 };
 
 pub(super) const LEASE: &Why = &Why {
-    word: "the lease",
-    text: "The node is changed by one request, between two that take the controller manager's lease and give it \
-           up. One that is cut short leaves the lease in this machine's name: its next run takes it again, and \
-           without one it ends by itself after 15 s.",
+    word: "lease",
+    text: "One request changes the node, between two requests that acquire and release the controller \
+     manager's lease. A crash between them leaves this machine holding the lease. The next run of \
+     the agent acquires it again; otherwise it expires after 15 s.",
     tests: &[test(
         "agent/node/src/kube/leases/tests.rs",
         "a_lease_is_taken_from_nobody",
@@ -102,24 +102,22 @@ pub(super) const LEASE: &Why = &Why {
 };
 
 pub(super) const ELECTION: &Why = &Why {
-    word: "the election",
-    text: "The leader is not stored: it is an election among voters, and one that is not done within etcd's \
-           election timeout leaves the leader as it was. So a power cut here is that of a machine that leads, \
-           or of one that does not.",
+    word: "election",
+    text: "The leader is elected by the voters and is not stored. A transfer that does not finish \
+     within etcd's election timeout leaves the leader unchanged. A power cut during the effect is \
+     therefore an ordinary power cut of the leader or of a follower.",
     tests: &[],
 };
 
 pub(super) const NOBODY: &Why = &Why {
-    word: "no rule",
-    text: "No stage plans it today. systemd reads its unit files again as often as it is asked, and \
-           nothing of it stays beyond a boot.",
+    word: "not planned",
+    text: "No stage currently plans this effect. systemd can reload its unit files any number of times, and a reload leaves nothing that survives a reboot.",
     tests: RELOADS,
 };
 
 pub(super) const LINK: &Why = &Why {
-    word: "the file",
-    text: "The interface goes before the file that has made it: as long as that is there, the next run takes both away. After a \
-           boot neither is there.",
+    word: "file removed last",
+    text: "The interface is deleted before the file that created it. As long as the file exists, the next run removes both. After a reboot, neither exists.",
     tests: LINKS,
 };
 
@@ -136,15 +134,16 @@ pub(super) const LINKS: &[Test] = &[
 
 pub(super) const MEMORY: &Why = &Why {
     word: "memory",
-    text: "It is said in the events, which are the agent's own memory, and by its next run once more.",
+    text: "The effect only adds an event, which the agent keeps in memory. The next run reports the event again.",
     tests: SERVING,
 };
 
 pub(super) const WHOLE: &Why = &Why {
-    word: "whole or not",
-    text: "The agent only begins it, and a unit does the work. What is not whole has a name of its own and goes with the next \
-           run; a copy counts once it is proven, and what is known of it is written last. A machine that was to take it and is gone keeps \
-           no other from it.",
+    word: "all or nothing",
+    text: "The agent only starts the backup, and a systemd unit does the work. An incomplete backup has \
+     a temporary name, and the next run deletes it. A backup counts only once it is verified, \
+     and its metadata is written last. If the machine that was due to take the backup is gone, it \
+     does not block the others.",
     tests: BACKUPS,
 };
 
@@ -160,28 +159,27 @@ pub(super) const BACKUPS: &[Test] = &[
 ];
 
 pub(super) const LEAVE: &Why = &Why {
-    word: "again",
-    text: "It goes before a restart of kubelet, which is planned until it was done: the next run has those leave that are \
-           still there, and takes back what keeps others away.",
+    word: "repeated",
+    text: "The drain precedes a kubelet restart, which stays planned until it has happened. The next run evicts the remaining pods and removes the cordon.",
     tests: DRAINS,
 };
 
 pub(super) const ORDER: &Why = &Why {
-    word: "the order",
-    text: "No step of an order is stored: the next run of the agent finds its record and takes all steps again. They are tried together, \
-           as the table of orders says.",
+    word: "operation",
+    text: "The steps of an operation are not stored. The next run of the agent finds the operation's \
+     record and repeats all steps. The steps are tested together; see the table of operations.",
     tests: &[],
 };
 
 const fn of_order(name: &'static str) -> Test {
-    test("agent/node/src/crash_matrix/orders.rs", name)
+    test("agent/node/src/crash_matrix/operations.rs", name)
 }
 
 pub(super) const GOING_DOWN: &[Test] = &[
-    of_order("reboot"),
-    of_order("shutdown"),
-    of_order("upgrade_or_rollback"),
-    of_order("reset"),
+    of_order("reboot_resumes_after_kill_but_not_after_power_cut"),
+    of_order("shutdown_resumes_after_kill_but_not_after_power_cut"),
+    of_order("upgrade_or_rollback_resumes_after_kill_but_not_after_power_cut"),
+    of_order("reset_resumes_after_kill_or_power_cut"),
 ];
 
 pub(super) const DRAINS: &[Test] = &[
@@ -211,15 +209,15 @@ pub(super) const MEMBERS: &[Test] = &[test(
     "what_is_asked_of_the_cluster_ends_at_any_step",
 )];
 
-/// The same of three.
+/// The membership test with three members.
 pub(super) const LEADER: &[Test] = &[THREE];
 
-/// A scene's test.
+/// Refers to a scenario's test against the scripted systemd.
 pub(super) const fn scripted(name: &'static str) -> Test {
     test("agent/node/src/crash_matrix/scenes.rs", name)
 }
 
-/// A test with real programs.
+/// Refers to a test against real programs.
 pub(super) const fn real(name: &'static str) -> Test {
     test("agent/node/src/crash_matrix/real.rs", name)
 }
@@ -271,31 +269,32 @@ const TWICE: Test = test(
     "one_that_is_there_by_two_names_is_written_anew",
 );
 
-/// What persons order, and what the next start makes of it.
+/// The operations and boot changes, each with what must hold after a crash at any step, and its
+/// tests.
 const ORDERS: [(&str, &str, &[Test]); 13] = [
     (
         "reboot, shutdown",
-        "killed: it goes on; power cut: it is over, and the machine does not restart twice",
-        &[of_order("reboot"), of_order("shutdown")],
+        "killed: the operation resumes; power cut: the operation ends, and the machine does not reboot twice",
+        &[of_order("reboot_resumes_after_kill_but_not_after_power_cut"), of_order("shutdown_resumes_after_kill_but_not_after_power_cut")],
     ),
     (
         "upgrade, rollback",
-        "the same; the boot loader is told last",
-        &[of_order("upgrade_or_rollback")],
+        "as for reboot; the boot loader is updated last",
+        &[of_order("upgrade_or_rollback_resumes_after_kill_but_not_after_power_cut")],
     ),
     (
         "reset",
-        "killed or power cut: once it was answered, it goes on",
-        &[of_order("reset")],
+        "killed or power cut: an acknowledged reset resumes",
+        &[of_order("reset_resumes_after_kill_or_power_cut")],
     ),
     (
-        "call an order off",
-        "it goes on whole or not at all; once that was answered, not at all",
+        "cancel an operation",
+        "the operation runs completely or not at all; once the cancellation is acknowledged, it does not run",
         GOING_DOWN,
     ),
     (
         "wipe after a reset",
-        "the next start wipes all again, and nothing is mounted before",
+        "the next boot repeats the whole wipe before it mounts anything",
         &[
             test(
                 "agent/node/src/provision/reset/wipe/tests.rs",
@@ -308,55 +307,55 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
         ],
     ),
     (
-        "renew by a medium",
-        "the old system starts, or the new one, or the medium, which begins anew; the disk is never free",
+        "reinstall from an installer image, keeping data",
+        "the old system boots, or the new system, or the installer, which starts over; the disk never appears unused",
         &[test(
             "agent/node/src/provision/install/tests.rs",
             "a_renewal_that_is_cut_short_begins_anew_and_touches_no_data",
         )],
     ),
     (
-        "put a release beside the running system",
-        "the running one starts, by an image that is whole",
+        "stage a release in the inactive slot",
+        "the running version boots from a complete image",
         &[test(
             "agent/node/src/upgrade/release/write.rs",
             "whenever_the_power_goes_the_running_system_starts",
         )],
     ),
     (
-        "start another version, or go back to the one before",
-        "one of the two starts, and both are there",
+        "boot another version, or roll back to the previous version",
+        "one of the two versions boots, and both remain installed",
         &[STARTS],
     ),
     (
-        "keep it",
-        "the same; it is kept, or proves itself once more",
+        "mark the new version as good",
+        "as above; the version is marked as good, or repeats its trial boot",
         &[STARTS, TWICE],
     ),
     (
-        "leave it",
-        "the same; it is left, or tried once more",
+        "mark the new version as failed",
+        "as above; the version is marked as failed, or is tried once more",
         &[STARTS, TWICE],
     ),
     (
-        "keep a rollout's release for other machines",
-        "killed: one whole release is there or none, and the next run receives it anew",
+        "cache a rollout's release for other machines",
+        "killed: the cache holds one complete release or none, and the next run receives the release again",
         &[test(
             "agent/node/src/upgrade/rollout/kept.rs",
             "whoever_is_ended_while_it_is_replaced_leaves_a_whole_release_or_none",
         )],
     ),
     (
-        "raise a minor, take an API server's back, or take missing minors from etcd's data",
-        "killed or power cut: the minors are those of before or of after; once it was answered, of after",
+        "upgrade a minor version, revert an API server's minor version, or restore missing minor versions from etcd's data",
+        "killed or power cut: the minor versions are either the old or the new ones; once the change is acknowledged, the new ones",
         &[test(
             "agent/node/src/crash_matrix/minors.rs",
             "whenever_the_power_goes_minors_are_whole_and_the_next_run_has_them_twice",
         )],
     ),
     (
-        "start with other kernel arguments",
-        "the next run completes it",
+        "boot with different kernel arguments",
+        "the next run of the agent completes the change",
         &[test(
             "agent/node/src/upgrade/kernel_arguments.rs",
             "whoever_is_ended_in_the_middle_is_completed_by_the_next_run",
@@ -366,7 +365,7 @@ const ORDERS: [(&str, &str, &[Test]); 13] = [
 
 fn page() -> String {
     let mut out = INTRODUCTION.to_owned();
-    out.push_str("\n| effect | on | killed before | during | after | power cut before | during | after | tests |\n");
+    out.push_str("\n| effect | object | killed before | during | after | power cut before | during | after | tests |\n");
     out.push_str("|---|---|---|---|---|---|---|---|---|\n");
     let mut whys: Vec<&Why> = Vec::new();
     for (kind, row) in rows() {
@@ -384,7 +383,7 @@ fn page() -> String {
         }
         let _ = writeln!(out, " {} |", named(&row.tests));
     }
-    out.push_str("\n## Orders, and what starts next\n\n| order | ended after any step | tests |\n|---|---|---|\n");
+    out.push_str("\n## Operations and boot changes\n\n| operation | after a crash at any step | tests |\n|---|---|---|\n");
     for (order, holds, tests) in ORDERS {
         let _ = writeln!(out, "| {order} | {holds} | {} |", named(tests));
     }
@@ -394,7 +393,7 @@ fn page() -> String {
         match why.tests {
             [] => out.push('\n'),
             tests => {
-                let _ = writeln!(out, " Seen in {}.", named(tests));
+                let _ = writeln!(out, " See {}.", named(tests));
             }
         }
     }
@@ -426,7 +425,7 @@ fn the_page_is_as_written_down_and_its_tests_are_there() {
         for test in row.tests.iter().chain(rules.flatten()) {
             let text = std::fs::read_to_string(root.join(test.file)).unwrap();
             let there = text.contains(&format!("fn {}(", test.name));
-            assert!(there, "{kind}: {} has no {}", test.file, test.name);
+            assert!(there, "{kind}: {} has no test named {}", test.file, test.name);
         }
     }
     for test in ORDERS.iter().flat_map(|(.., tests)| *tests) {
@@ -445,6 +444,6 @@ fn the_page_is_as_written_down_and_its_tests_are_there() {
     let written = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         written == page,
-        "docs/crash-matrix.md differs; UPDATE=1 writes it anew:\n{page}"
+        "docs/crash-matrix.md is out of date; run with UPDATE=1 to regenerate it:\n{page}"
     );
 }

@@ -239,7 +239,7 @@ mod tests {
     fn a_failing_kubelet_is_blamed_for_the_static_pods_that_it_does_not_start() {
         for (restarts_per_sample, reason) in [
             (1, "kubelet.service keeps restarting"),
-            (0, "kubelet fails its health check"),
+            (0, "kubelet is failing its health check"),
         ] {
             let no_pods = |sample: &mut HealthSample, second: u32| {
                 sample.works.serves.clear();
@@ -259,9 +259,9 @@ mod tests {
     fn a_component_that_listens_but_is_often_unhealthy_is_rolled_back() {
         for before in [healthy().works, serde_json::from_str(OLD_RECORD).unwrap()] {
             for (name, reason) in [
-                (KUBELET, "kubelet fails its health check"),
-                (API_SERVER, "kube-apiserver fails its health check"),
-                (MACHINE_API, "the machine API does not answer"),
+                (KUBELET, "kubelet is failing its health check"),
+                (API_SERVER, "kube-apiserver is failing its health check"),
+                (MACHINE_API, "the machine API is not responding"),
             ] {
                 let alternating = |sample: &mut HealthSample, second: u32| {
                     if second.is_multiple_of(20) {
@@ -320,7 +320,7 @@ mod tests {
         );
         assert_eq!(
             without_quorum(KUBELET),
-            rolled_back("kubelet fails its health check", 600)
+            rolled_back("kubelet is failing its health check", 600)
         );
     }
 }

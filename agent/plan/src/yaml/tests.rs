@@ -1,10 +1,12 @@
+//! Tests the YAML reader, including a comparison with an independent parser.
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
 
 fn one(text: &str) -> Value {
-    let mut all = read(text).unwrap_or_else(|_| panic!("refused: {text}"));
+    let mut all = read(text).unwrap_or_else(|_| panic!("cannot parse: {text}"));
     assert_eq!(all.len(), 1, "{text}");
     all.remove(0)
 }
@@ -105,7 +107,7 @@ fn no_text_fills_the_memory() {
     assert!(read(&deep).is_ok());
 }
 
-/// An independent reader's answer, with the same leave to read octal numbers.
+/// Parses the text with an independent parser that also accepts legacy octal numbers.
 fn other(text: &str) -> Option<Vec<Value>> {
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
     let all = serde_saphyr::from_multiple_with_options::<Value>(text, options).ok()?;

@@ -1,4 +1,4 @@
-//! Documents as fields to compare: each a path and a value.
+//! Flattens documents into fields, each a path and a value, so that they can be compared.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(crate) fn fields_of(value: &Value) -> Fields {
     fields
 }
 
-/// The flags in a kubeadm-flags.env.
+/// Parses the flags in a `kubeadm-flags.env` file.
 pub(crate) fn flags(text: &str) -> Fields {
     let line = text.trim().strip_prefix("KUBELET_KUBEADM_ARGS=\"").unwrap();
     let mut fields = Fields::new();
@@ -24,8 +24,8 @@ pub(crate) fn flags(text: &str) -> Fields {
     fields
 }
 
-/// Lists of named things are flattened by name, so that their order does not matter; arguments by
-/// their flag.
+/// Adds the fields of `value` to `fields`. List items are keyed by name and arguments by flag, so
+/// that their order does not matter.
 pub(crate) fn flatten(path: &str, value: &Value, fields: &mut Fields) {
     if is_nothing(value) {
         return;
@@ -58,11 +58,12 @@ pub(crate) fn flatten(path: &str, value: &Value, fields: &mut Fields) {
     }
 }
 
-/// Go writes fields it has no value for; leaving them out means the same.
+/// Whether this is a zero value. Go serializes unset fields as zero values, which mean the same as
+/// omitted fields.
 fn is_nothing(value: &Value) -> bool {
     match value {
         Value::Null => true,
-        // A duration and a quantity are texts.
+        // Durations and quantities are strings.
         Value::String(text) => ["", "0s", "0"].contains(&text.as_str()),
         Value::Number(number) => number.as_i64() == Some(0),
         Value::Object(map) => map.values().all(is_nothing),

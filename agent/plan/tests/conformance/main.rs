@@ -1,7 +1,8 @@
-//! What we render for a cluster, compared with what kubeadm wrote for the same one, version by version.
+//! Compares our rendered files and objects with kubeadm's output for the same cluster, in several
+//! Kubernetes versions.
 //!
-//! Both sides are flattened to fields, each a path and a value; every field that differs must be
-//! listed, with its reason, in `differences`, and every difference listed there must occur.
+//! Both sides are flattened into fields, each a path and a value. Every field that differs must be
+//! listed with its reason in `differences`, and every listed difference must occur.
 
 #![allow(
     clippy::unwrap_used,
@@ -21,10 +22,10 @@ use differences::{Difference, EVERY, SINCE_1_35, UNTIL_1_35, V1_20, addons};
 use fields::{Fields, fields_of, flags, yaml};
 use machine_config::MachineConfig;
 
-/// A kubeadm whose output is here, in the folder `kubeadm-<version>`.
+/// A kubeadm version whose output is recorded in the directory `kubeadm-<version>`.
 struct Kubeadm {
     version: &'static str,
-    /// Where it takes images from.
+    /// The default image registry of this version.
     registry: &'static str,
     differences: &'static [&'static [Difference]],
 }
@@ -92,7 +93,7 @@ cluster:
 ";
 const REGISTRY: &str = "registry.example.org";
 
-/// A file or an object, in which kubeadm's fields and ours are compared.
+/// The fields of one file or object, from kubeadm and from our renderer.
 struct Compared {
     name: String,
     kubeadms: Fields,
@@ -105,7 +106,7 @@ impl Kubeadm {
         Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
     }
 
-    /// A file.
+    /// Reads a file that kubeadm wrote.
     fn wrote(&self, name: &str) -> String {
         let path = self.folder().join(name);
         let text = std::fs::read_to_string(&path);
@@ -113,7 +114,7 @@ impl Kubeadm {
         text.replace(self.registry, "REGISTRY")
     }
 
-    /// All objects in the cluster.
+    /// Reads all objects that kubeadm created in the cluster.
     fn made(&self) -> String {
         let files = std::fs::read_dir(self.folder().join("objects")).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -162,7 +163,7 @@ impl Kubeadm {
         compared
     }
 
-    /// What is wrong with the list of differences.
+    /// Returns the errors in the list of differences: unlisted, duplicate and stale entries.
     fn faults(&self) -> Vec<String> {
         let version = self.version;
         let tables = self.differences.iter().copied().flatten();
@@ -178,7 +179,7 @@ impl Kubeadm {
             let only_ours = ours.keys().filter(|path| !kubeadms.contains_key(*path));
             for path in kubeadms.keys().chain(only_ours) {
                 let values = [&kubeadms, &ours].map(|side| side.get(path).map(String::as_str));
-                // What is of one run alone is not kept.
+                // Values that change with every kubeadm run are recorded as "omitted".
                 let is_omitted = values[0] == Some("omitted") && values[1].is_some();
                 if values[0] == values[1] || is_omitted {
                     continue;
@@ -196,12 +197,12 @@ impl Kubeadm {
             }
         }
         let stale = rows.iter().zip(used).filter(|(_, used)| !used);
-        faults.extend(stale.map(|(row, _)| format!("{version} listed, but not so: {row:?}")));
+        faults.extend(stale.map(|(row, _)| format!("{version}: listed difference does not occur: {row:?}")));
         faults
     }
 }
 
-/// A file as we render it.
+/// Returns the content of a file that we render.
 fn ours(config: &MachineConfig, path: &str) -> String {
     let files = support::files(config);
     let file = files.iter().find(|file| file.path == path);
@@ -224,7 +225,7 @@ fn no_default_of_the_api_server_is_stale() {
 
 #[test]
 fn the_comparison_sees_everything() {
-    // As counted by hand: a comparison that lost its fields would pass for ever.
+    // The counts are hard-coded, because a comparison that lost its fields would always pass.
     let counted = [
         ("1.20.2", [28, 17, 6], 27),
         ("1.35.12", [27, 19, 5], 33),

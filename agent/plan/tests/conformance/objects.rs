@@ -1,4 +1,4 @@
-//! The objects in the cluster, as fields to compare.
+//! Converts cluster objects into fields that can be compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::fields::{Fields, fields_of, flatten, yaml};
 use crate::{Compared, REGISTRY, support};
 
-/// What the API server says where nothing was said: the end of a field's path, and its value.
+/// Values that the API server sets by default, each as a field path suffix and a value.
 const DEFAULTS: &[(&str, &str)] = &[
     (".annotations.deprecated.daemonset.template.generation", "1"),
     (".configMap.defaultMode", "420"),
@@ -39,7 +39,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("spec.updateStrategy.rollingUpdate.maxUnavailable", "1"),
 ];
 
-/// Text in a ConfigMap that is itself YAML.
+/// ConfigMap keys whose values are YAML documents.
 const EMBEDDED: &[&str] = &[
     "kubeconfig",
     "config.conf",
@@ -74,7 +74,8 @@ fn fields(mut object: Value) -> Fields {
     fields
 }
 
-/// A Corefile's one server, by plugin: CoreDNS goes by an order of its own.
+/// Splits a Corefile's only server block by plugin. Their order does not matter, because CoreDNS
+/// runs plugins in a fixed order.
 fn corefile(text: &str) -> Value {
     let mut plugins: Vec<(&str, String)> = Vec::new();
     for line in text.lines() {
@@ -91,7 +92,7 @@ fn corefile(text: &str) -> Value {
     plugins.into_iter().map(plugin).collect()
 }
 
-/// Everything that we make in a cluster, and our marks on the node.
+/// Returns every object that we create in a cluster, and the Node with our labels and taints.
 fn ours(config: &MachineConfig) -> BTreeMap<String, Fields> {
     let marks = render::node_marks(config);
     let taint = |taint: &machine_config::Taint| json!({ "key": taint.key, "value": taint.value, "effect": taint.effect });
@@ -119,8 +120,8 @@ fn kubeadms(text: &str) -> BTreeMap<String, Fields> {
         .collect()
 }
 
-/// Each object, by its kind, namespace and name. One that a side lacks has no fields there, and one
-/// field on the other: that it is present.
+/// Pairs kubeadm's objects with ours by kind, namespace and name. If only one side has an object,
+/// that side gets the single field `(object)` and the other side gets no fields.
 pub(crate) fn compared(text: &str, config: &MachineConfig) -> Vec<Compared> {
     let kubeadms = kubeadms(text);
     let ours = ours(config);
@@ -144,7 +145,7 @@ pub(crate) fn compared(text: &str, config: &MachineConfig) -> Vec<Compared> {
 }
 
 fn is_default(path: &str, value: &str) -> bool {
-    // In kube-proxy's configuration every `false` is a field without a value.
+    // In kube-proxy's configuration, `false` always means that the field is unset.
     let is_unset = path.starts_with("data.config.conf") && value == "false";
     is_unset || DEFAULTS.iter().any(|default| is(default, path, value))
 }
@@ -153,7 +154,7 @@ fn is((end, default): &(&str, &str), path: &str, value: &str) -> bool {
     path.ends_with(end) && value == *default
 }
 
-/// Defaults that none of these objects has.
+/// Returns the entries of `DEFAULTS` that occur in none of these objects.
 pub(crate) fn unused_defaults(texts: &[String]) -> Vec<&'static (&'static str, &'static str)> {
     let objects: Vec<Fields> = texts
         .iter()

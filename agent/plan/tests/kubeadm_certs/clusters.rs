@@ -1,4 +1,4 @@
-//! The clusters that kubeadm made certificates for, as our configs.
+//! Our configs for the clusters whose kubeadm certificates are recorded as fixtures.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -50,7 +50,8 @@ cluster:
     dnsDomain: cluster.local
 ";
 
-/// Within the life of nothing that is on the disk; the authorities are made now.
+/// A fixed time at which the test generates its CAs. It is unrelated to the validity of the
+/// recorded certificates.
 pub(crate) fn now() -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(1_893_456_000)
 }
@@ -73,7 +74,7 @@ fn cluster(version: &str, name: &str, config: &str, node_ip: &str) -> Cluster {
     let authority = |kind| (kind, Authority::generate(kind, now()).unwrap());
     Cluster {
         config,
-        // The second address is one that kubeadm was not told of.
+        // kubeadm was not given the second address.
         facts: HostFacts {
             addresses: vec![node_ip, "203.0.113.5".parse().unwrap()],
             ..HostFacts::at(node_ip)
@@ -91,7 +92,8 @@ pub(crate) fn clusters_in(version: &str) -> [Cluster; 2] {
 }
 
 impl Cluster {
-    /// Those that kubeadm makes too. What kubelet serves with it leaves to kubelet.
+    /// Returns the leaf certificates that kubeadm also issues. kubeadm leaves the kubelet's serving
+    /// certificate to the kubelet.
     pub(crate) fn leaves(&self) -> Vec<Leaf> {
         let mut leaves = render::leaves(&self.config, &self.facts);
         leaves.retain(|leaf| leaf.name != render::KUBELET_SERVER);
@@ -130,7 +132,7 @@ impl Cluster {
         }
     }
 
-    /// Every certificate by kubeadm's name for it, kubeconfigs' too.
+    /// Returns every certificate, including those in kubeconfigs, keyed by kubeadm's name for it.
     pub(crate) fn certificates(&self) -> BTreeMap<String, String> {
         let of_leaf = |leaf: &Leaf| (leaf.name.to_owned(), self.issue(leaf).0);
         let mut found: BTreeMap<_, _> = self.leaves().iter().map(of_leaf).collect();

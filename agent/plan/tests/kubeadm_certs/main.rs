@@ -1,8 +1,9 @@
-//! Our certificates and kubeconfigs, made for real, against those of kubeadm for the same clusters,
-//! version by version. What kubeadm wrote is in `kubeadm_certs/<version>/*.json`, put down by
-//! `capture.py` there.
+//! Issues real certificates and kubeconfigs and compares them with kubeadm's for the same clusters,
+//! in several Kubernetes versions. kubeadm's output is recorded in `kubeadm_certs/<version>/*.json`
+//! by `kubeadm_certs/capture.py`.
 //!
-//! Every field that differs must be in [`DIFFERENCES`], and every row of it must be needed.
+//! Every field that differs must be listed in [`DIFFERENCES`], and every listed difference must
+//! occur.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // a test may read files and stop at what it did not expect
 
@@ -16,10 +17,10 @@ use machine_pki::{AuthorityKind, Usage, inspect, inspect_key, issued_by, key_mat
 use machine_plan::render::{self, Place};
 use serde_json::Value;
 
-/// File (`*`: every one), field, reason.
+/// The certificate name (`*` for all), the field and the reason.
 type Difference = (&'static str, &'static str, &'static str);
 
-/// Each kubeadm whose output is here, and what differs from it alone.
+/// The recorded kubeadm versions, each with the differences specific to it.
 const VERSIONS: [(&str, &[Difference]); 4] = [
     ("1.20.2", &[]),
     ("1.35.12", SINCE_1_35),
@@ -27,36 +28,36 @@ const VERSIONS: [(&str, &[Difference]); 4] = [
     ("1.37.3", SINCE_1_35),
 ];
 
-/// In every version.
+/// Differences in every version.
 const DIFFERENCES: &[Difference] = &[
     (
         "*",
         "key",
-        "ECDSA P-256: a tenth of the time to make and to use, and smaller",
+        "ECDSA P-256 keys are smaller, and ten times faster to generate and use",
     ),
     (
         "*",
         "keyUsage",
-        "no keyEncipherment, which an ECDSA key cannot do; authorities add cRLSign",
+        "ECDSA keys cannot do keyEncipherment; CAs also get cRLSign",
     ),
     (
         "apiserver",
         "ips",
-        "every address of the node, so that its API answers whichever of them a client dials",
+        "includes every node address, so that clients can reach the API server at any of them",
     ),
     (
         "etcd/server",
         "ips",
-        "every address of the node: health is asked for at any of them",
+        "includes every node address, because health checks may use any of them",
     ),
     (
         "etcd/peer",
         "ips",
-        "every address of the node: etcd refuses a peer whose source address its certificate lacks",
+        "includes every node address, because etcd rejects a peer whose source address is not in its certificate",
     ),
 ];
 
-const NO_SERVER: &str = "an authority serves nobody, so it needs no DNS name beside its own";
+const NO_SERVER: &str = "a CA is not a server, so it needs a common name but no DNS name";
 const SINCE_1_35: &[Difference] = &[
     ("ca", "dns", NO_SERVER),
     ("etcd/ca", "dns", NO_SERVER),
@@ -70,7 +71,7 @@ fn clusters() -> impl Iterator<Item = Cluster> {
 
 type Fields = BTreeMap<&'static str, BTreeSet<String>>;
 
-/// kubeadm's facts, as openssl read them.
+/// Returns the fields of a kubeadm certificate, as recorded with openssl.
 fn theirs(facts: &Value) -> Fields {
     let list = |field: &str| -> BTreeSet<String> {
         let items = facts[field].as_array().unwrap();
@@ -86,7 +87,7 @@ fn theirs(facts: &Value) -> Fields {
         "Certificate Sign" => "keyCertSign".to_owned(),
         "TLS Web Server Authentication" => "server".to_owned(),
         "TLS Web Client Authentication" => "client".to_owned(),
-        other => panic!("usage {other}"),
+        other => panic!("unknown key usage {other}"),
     };
     let ip = |text: &String| text.parse::<IpAddr>().unwrap().to_string();
     BTreeMap::from([
@@ -106,7 +107,7 @@ fn theirs(facts: &Value) -> Fields {
     ])
 }
 
-/// The same of a certificate of ours.
+/// Returns the same fields for one of our certificates.
 fn ours(pem: &str) -> Fields {
     let facts = inspect(pem).unwrap();
     let key = inspect_key(pem).unwrap();
@@ -171,7 +172,7 @@ fn every_certificate_differs_as_listed(version: &str, differences: &[Difference]
                 match listed {
                     Some(row) => drop(used.insert(row)),
                     None => wrong.push(format!(
-                        "{name} {field}: {value:?}, not {:?}",
+                        "{name} {field}: ours is {value:?}, kubeadm's is {:?}",
                         expected[name][field]
                     )),
                 }
@@ -181,10 +182,11 @@ fn every_certificate_differs_as_listed(version: &str, differences: &[Difference]
     assert!(wrong.is_empty(), "{version}:\n{}", wrong.join("\n"));
     let stale = (0..differences.len()).find(|row| !used.contains(row));
     let stale = stale.map(|row| differences[row]);
-    assert_eq!(stale, None, "{version}: listed, but not so");
+    assert_eq!(stale, None, "{version}: a listed difference does not occur");
 }
 
-/// Listed above are which fields may differ; here, that they differ by no more than said.
+/// `DIFFERENCES` lists the fields that may differ. This test checks that they differ only as
+/// described there.
 #[test]
 fn keys_are_for_what_kubeadms_are_for() {
     for cluster in clusters() {
@@ -240,13 +242,13 @@ fn every_kubeconfig_has_kubeadms_fields() {
             };
             let theirs = expected
                 .remove(leaf.name)
-                .unwrap_or_else(|| panic!("{path} is ours alone"));
+                .unwrap_or_else(|| panic!("kubeadm does not write {path}"));
             assert_eq!(path, &format!("/etc/kubernetes/{}", leaf.name));
             assert_eq!(leaf.server(), theirs["server"].as_str());
             let (certificate, key) = cluster.issue(&leaf);
             let text = render::kubeconfig(name, server, ca, user, &certificate, &key);
             let shape: Vec<String> = text.expose().lines().map(without_data).collect();
-            // Preferences are always empty, and left out by later versions.
+            // `preferences` is always empty, and later versions omit it.
             let yaml = |text: &str| -> Value {
                 serde_saphyr::from_str(&text.replace("preferences: {}\n", "")).unwrap()
             };

@@ -1,4 +1,5 @@
-//! The agent: the real planner between what the model shows it and what the model does for it.
+//! The simulated agent. It observes the model, runs the real planner and applies the planned
+//! actions to the model.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,15 +19,16 @@ use crate::schedule::Death;
 use crate::world::World;
 
 impl World {
-    /// The first half of a look: who the members are.
+    /// Runs the first half of a reconcile pass: queries the member list and stores it for later.
     pub(crate) fn ask(&mut self, at: usize) {
         if self.machines[at].power {
             self.machines[at].asked = Some(self.asked(at));
         }
     }
 
-    /// A look, with the list that was asked for before if there is one. The disks are read after it.
-    /// Where `blind`, nobody answered in time.
+    /// Observes the machine and plans its actions. Uses the member list from an earlier
+    /// `query_members`, if there is one, and reads the disks afterwards. If `blind` is set, the
+    /// member query times out.
     pub(crate) fn look(&mut self, at: usize, blind: bool) {
         if !self.machines[at].power {
             return;
@@ -48,8 +50,8 @@ impl World {
         let mut actions = Vec::new();
         machine.next_step = None;
         let order = judge(Stage::Order);
-        let etcd = judge(Stage::Etcd).expect("a stage");
-        // The end of its turn waits for no other stage.
+        let etcd = judge(Stage::Etcd).expect("the etcd stage always has a verdict");
+        // Releasing the maintenance lock does not wait for any other stage.
         let maintenance_lock = match etcd {
             Verdict::Settled => None,
             _ => judge(Stage::MaintenanceLock),
@@ -58,7 +60,7 @@ impl World {
             Verdict::Act { actions: more } => actions = more,
             Verdict::Blocked { next_step, .. } => machine.next_step = next_step,
             Verdict::Held { .. } => {}
-            // Those that need this one, and act at once.
+            // These stages depend on the etcd stage and act in the same pass.
             Verdict::Settled => {
                 let others = [
                     Stage::ControlPlane,
@@ -96,7 +98,8 @@ impl World {
         });
     }
 
-    /// Looks and acts. Where it is killed at some effect, the rest is lost.
+    /// Runs a whole reconcile pass. If the agent is killed at an action, the remaining actions are
+    /// lost.
     pub(crate) fn maintenance_lock(&mut self, at: usize, blind: bool, killed: Option<(u8, Death)>) {
         self.look(at, blind);
         self.carry_out(at, true, killed);
@@ -105,7 +108,7 @@ impl World {
         }
     }
 
-    /// Acts on what it has seen. Where that was not `now`, it may be true no more.
+    /// Executes the planned actions. Unless `now` is set, the observation behind them may be stale.
     pub(crate) fn carry_out(&mut self, at: usize, now: bool, killed: Option<(u8, Death)>) {
         let Some(seen) = self.machines[at].seen.take() else {
             return;
@@ -113,7 +116,8 @@ impl World {
         let (actions, boot) = (&seen.actions, self.machines[at].boot);
         for (index, action) in actions.iter().enumerate() {
             self.told(|| format!("    m{at}: {action}"));
-            // What it saw is what is only until its own first effect, but for its turn.
+            // The observation is accurate only until the agent's first action, not counting lock
+            // acquisition.
             let maintenance_lock = |a: &Action| matches!(a, Action::AcquireLock { .. });
             let fresh = now && seen.whole && actions[..index].iter().all(maintenance_lock);
             let guarded = actions[..index].iter().any(maintenance_lock);
@@ -132,7 +136,7 @@ impl World {
                 Some((_, Death::Underway)) => {
                     let machine = &mut self.machines[at];
                     machine.underway = Some(action.clone());
-                    // In doubt before anything is done.
+                    // The unit's recorded inputs are marked as unknown before the unit is touched.
                     if let Action::RestartUnit { .. } | Action::StartUnit { .. } = action {
                         machine.note = Some(String::new());
                     }
@@ -142,7 +146,7 @@ impl World {
         }
     }
 
-    /// What an agent that was killed had asked of the cluster reaches it.
+    /// Delivers the etcd request that was in flight when the agent was killed.
     pub(crate) fn arrives(&mut self, at: usize) {
         let asked = self.machines[at].underway.take();
         let of_cluster = asked.filter(|action| {
@@ -163,7 +167,7 @@ impl World {
         }
     }
 
-    /// The members, and whose turn it is by the same word.
+    /// Returns the members and the maintenance lock, both from the same response.
     fn asked(&self, at: usize) -> (Probe<Vec<Member>>, Probe<LockSeen>) {
         let members = self.members(at);
         let maintenance_lock = match &members {
@@ -174,7 +178,7 @@ impl World {
         (members, maintenance_lock)
     }
 
-    // Whom to ask is the adapter's rule: machined's `Whom`.
+    // Mirrors the agent's rule for choosing which members to query.
     fn members(&self, at: usize) -> Probe<Vec<Member>> {
         let machine = &self.machines[at];
         let unreadable = Probe::Unreadable(String::new());
@@ -194,7 +198,8 @@ impl World {
             return Probe::Absent;
         }
         let listed = self.elsewhere(at);
-        // While its own does not answer, others only tell it that it is theirs no more, or not there.
+        // While the local member is not responding, the list from other members is used only if it
+        // shows that the member was removed or is listed at another address.
         let url = peer_url(machine);
         let theirs = |all: &Vec<Member>| {
             let joined = machine.membership.as_ref();
@@ -205,12 +210,12 @@ impl World {
         news.map_or(unreadable, Probe::Seen)
     }
 
-    /// Whether its document says where others are.
+    /// Whether the machine's config lists the other members.
     fn has_list(&self, at: usize) -> bool {
         self.machines[at].identity.apart && self.machines.len() > 1
     }
 
-    /// Where it remembers other members.
+    /// Returns the peer URLs of the other members in the machine's stored membership.
     fn known(&self, at: usize) -> Vec<&String> {
         let machine = &self.machines[at];
         let known = machine
@@ -224,7 +229,8 @@ impl World {
             .collect()
     }
 
-    /// The members, by the word of others that it remembers or that its document or the API knows.
+    /// Returns the member list from another member, found through the stored membership, the config
+    /// or the API.
     pub(crate) fn elsewhere(&self, at: usize) -> Option<Vec<Member>> {
         let (known, endpoint) = (self.known(at), self.endpoint(at));
         let asked = |(index, other): (usize, &Machine)| {
@@ -315,7 +321,8 @@ impl World {
         observed
     }
 
-    /// Whether it worked. Who was killed in between has not kept it in mind.
+    /// Executes an action and returns whether it succeeded. `records_result` is false if the agent
+    /// is killed before it can store the result.
     fn act(&mut self, at: usize, action: &Action, minds: bool) -> bool {
         match action {
             Action::WriteFile { file } => self.write(at, file),
@@ -332,7 +339,7 @@ impl World {
                     return false;
                 }
                 if self.cluster.at(peer_url).is_none() {
-                    // Too many learners: another was quicker.
+                    // Another machine was faster, and etcd allows only one learner.
                     if self.cluster.learner().is_some() {
                         return false;
                     }
@@ -370,7 +377,8 @@ impl World {
                 maintenance_lock,
                 over,
             } => {
-                // Who loses its own does not go on; who only wanted one looks again.
+                // An agent that fails to renew its lock stops this pass. An agent that fails to
+                // acquire a new lock observes again.
                 self.open(at)
                     && (self.cluster.acquire_lock(maintenance_lock, over.as_ref())
                         || !renews(maintenance_lock, over.as_ref()))
@@ -416,7 +424,7 @@ impl World {
             | Action::StopPods { order, .. }
             | Action::GoDown { order }
             | Action::CallOff { order, .. } => self.step_down(at, order, action, minds),
-            other => panic!("no business of etcd: {other}"),
+            other => panic!("unexpected action in the etcd simulation: {other}"),
         }
     }
 
@@ -432,7 +440,8 @@ impl World {
             machine.arguments = Some(manifest);
             return true;
         }
-        // kubelet hears of it at once: what runs by another manifest ends.
+        // The kubelet notices the change immediately and stops a pod that runs from a different
+        // manifest.
         if machine
             .manifest
             .as_ref()
@@ -444,7 +453,7 @@ impl World {
         true
     }
 
-    // kubelet ends what runs by it at its next tick.
+    // The kubelet stops the manifest's pod at its next tick.
     fn remove_file(&mut self, at: usize, path: &str) -> bool {
         let machine = &mut self.machines[at];
         let wish = machine.wish();
@@ -458,7 +467,8 @@ impl World {
         true
     }
 
-    /// etcd's own check is the last: it would refuse what costs the quorum.
+    /// Removes a member. etcd's own check is the last safeguard: it refuses a removal that would
+    /// lose quorum.
     pub(crate) fn take_out(&mut self, at: usize, id: machine_plan::membership::MemberId) -> bool {
         if self.cluster.find(id).is_none() {
             return self.open(at);
@@ -470,7 +480,7 @@ impl World {
         true
     }
 
-    // Whether a voter hears it and has the majority's word.
+    // Whether this machine can reach a voter that has quorum.
     fn open(&self, at: usize) -> bool {
         let mut others = 0..self.machines.len();
         let there = |m: &Machine| m.has(&m.listens);

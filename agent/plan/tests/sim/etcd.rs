@@ -1,4 +1,4 @@
-//! etcd, kubelet and the API server, as they behave by themselves.
+//! Models the behavior of etcd, the kubelet and the API server.
 
 use machine_plan::maintenance_lock::{LockSeen, MaintenanceLock};
 use machine_plan::membership::{Member, MemberId, quorum};
@@ -7,21 +7,22 @@ use machine_plan::observed::Probe;
 use crate::machine::{InitialCluster, Process};
 use crate::world::World;
 
-/// How far a caught-up log is.
+/// The log index of a member that has caught up.
 pub(crate) const LOG: u64 = 100;
 
-/// How much of it comes in a tick.
+/// The number of log entries that a member catches up per tick.
 const PACE: u64 = 35;
 
-/// Seconds that a tick takes.
+/// The length of a tick in seconds.
 const TICK: i64 = 15;
 
-/// One member as the cluster's own data has it, and its log.
+/// A member as the cluster records it, with its log index.
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) member: Member,
     pub(crate) log: u64,
-    /// Whether it ever had data. Its name is known only later, when it is heard by the others.
+    /// Whether the member has ever had data. Its name is published only later, once the other
+    /// members receive it.
     pub(crate) begun: bool,
 }
 
@@ -29,13 +30,13 @@ pub(crate) struct Entry {
 #[derive(Clone, Default)]
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Entry>,
-    /// Clusters that began and are not lost as a whole.
+    /// The number of clusters that were bootstrapped and have not been lost entirely.
     pub(crate) begun: u8,
-    /// Ids that were given.
+    /// The number of member IDs assigned so far.
     pub(crate) ids: u64,
-    /// Whose turn it is.
+    /// The maintenance lock, if a machine holds it.
     pub(crate) maintenance_lock: Option<LockSeen>,
-    /// How often that has changed.
+    /// The number of times the lock has been written.
     pub(crate) revision: i64,
 }
 
@@ -58,7 +59,7 @@ impl Cluster {
         self.voters().any(|voter| voter == id)
     }
 
-    /// Whether it is one that is listed.
+    /// Changes a member's peer URL. Returns `false` if there is no such member.
     pub(crate) fn list_at(&mut self, id: MemberId, peer_url: &str) -> bool {
         let mut entries = self.members.iter_mut();
         let Some(entry) = entries.find(|e| e.member.id == id) else {
@@ -69,7 +70,7 @@ impl Cluster {
         true
     }
 
-    // Their order says nothing: that fewer orders occur makes what is rendered fewer, too.
+    // Member order has no meaning. Sorting reduces the number of distinct manifests to render.
     fn sort(&mut self) {
         self.members
             .sort_by(|a, b| a.member.peer_urls.cmp(&b.member.peer_urls));
@@ -85,7 +86,8 @@ impl Cluster {
             .map_or(Probe::Absent, Probe::Seen)
     }
 
-    /// Whether it is the taker's now: only in the place of what was seen.
+    /// Acquires the lock with a compare-and-swap against `over`, and returns whether the caller now
+    /// holds it.
     pub(crate) fn acquire_lock(
         &mut self,
         maintenance_lock: &MaintenanceLock,
@@ -103,7 +105,7 @@ impl Cluster {
         true
     }
 
-    /// A new member that was not heard of yet.
+    /// Adds a member that has not started yet.
     pub(crate) fn add(&mut self, peer_url: &str, learner: bool) -> &mut Entry {
         self.ids += 1;
         let member = Member {
@@ -127,7 +129,8 @@ impl World {
         from == to || self.machines[from].side == self.machines[to].side
     }
 
-    /// Whether its member is where the cluster lists it, so that others can dial it.
+    /// Whether the machine's member listens at its listed peer URL, so that other members can dial
+    /// it.
     pub(crate) fn found(&self, at: usize) -> bool {
         let machine = &self.machines[at];
         let Process::Up(id) = machine.etcd else {
@@ -138,43 +141,44 @@ impl World {
         machine.listens == url && machine.has(url)
     }
 
-    /// Whether what members tell each other arrives: one of the two has to find the other.
+    /// Whether two members can exchange messages. At least one must be at its listed address.
     fn linked(&self, from: usize, to: usize) -> bool {
         self.reach(from, to) && (from == to || self.found(from) || self.found(to))
     }
 
-    /// Where this member's process runs.
+    /// Returns the machine on which this member's process runs.
     pub(crate) fn runner(&self, id: MemberId) -> Option<usize> {
         let runs = Process::Up(id);
         self.machines.iter().position(|m| m.etcd == runs)
     }
 
-    /// Where this member serves clients: not before the others have heard its name.
+    /// Returns the machine on which this member serves clients. A member serves only after it has
+    /// published its name.
     pub(crate) fn server(&self, id: MemberId) -> Option<usize> {
         let entry = self.cluster.find(id)?;
         self.runner(id).filter(|_| !entry.member.name.is_empty())
     }
 
-    /// How many of these run within reach.
+    /// Counts the members in `ids` that are running and linked to machine `from`.
     pub(crate) fn running(&self, from: usize, ids: impl Iterator<Item = MemberId>) -> usize {
         let runs = |id: &MemberId| self.runner(*id).is_some_and(|at| self.linked(from, at));
         ids.filter(runs).count()
     }
 
-    /// Whether the voters within reach are enough to change anything.
+    /// Whether the reachable voters form a quorum.
     pub(crate) fn quorate(&self, from: usize) -> bool {
         let voters = self.cluster.voters().count();
         voters > 0 && self.running(from, self.cluster.voters()) >= quorum(voters)
     }
 
-    /// Whether the rest of the voters would be enough among themselves.
+    /// Whether the remaining voters would form a quorum after this member is removed.
     pub(crate) fn outlives(&self, from: usize, id: MemberId) -> bool {
         let rest = || self.cluster.voters().filter(move |other| *other != id);
         let count = rest().count();
         count > 0 && self.running(from, rest()) >= quorum(count)
     }
 
-    /// Whether a voter that has the majority's word serves there.
+    /// Whether the machine runs a voter that has quorum.
     pub(crate) fn answers(&self, at: usize) -> bool {
         let Process::Up(id) = self.machines[at].etcd else {
             return false;
@@ -182,7 +186,7 @@ impl World {
         self.cluster.votes(id) && self.quorate(at)
     }
 
-    /// All members, and who of them answers whoever asks from here.
+    /// Returns all members, and for each whether it responds to machine `from`.
     pub(crate) fn listed(&self, from: usize) -> Vec<Member> {
         let member = |entry: &Entry| {
             let at = self.server(entry.member.id);
@@ -199,19 +203,20 @@ impl World {
         self.cluster.members.iter().map(member).collect()
     }
 
-    /// Whether this machine's API server is ready, where it should have one: it is not without etcd.
+    /// Whether the machine's etcd responds and its API server, if it has one, is listening.
     pub(crate) fn api_ready(&self, at: usize) -> bool {
         let machine = &self.machines[at];
         (machine.api == Some(0) || machine.identity.apart) && self.answers(at)
     }
 
-    /// Whether the cluster's endpoint leads to an API server.
+    /// Whether the cluster endpoint reaches a ready API server.
     pub(crate) fn endpoint(&self, from: usize) -> bool {
         let ready = |at: &usize| self.reach(from, *at) && self.api_ready(*at);
         (0..self.machines.len()).any(|at| ready(&at))
     }
 
-    /// kubelet starts what has a manifest; etcd begins, goes on, or catches up.
+    /// Advances the machine by one tick: the kubelet starts pods that have a manifest, and etcd
+    /// starts or catches up.
     pub(crate) fn tick(&mut self, at: usize) {
         self.machines[at].now += TICK;
         self.renews(at);
@@ -242,12 +247,12 @@ impl World {
 
     fn start(&mut self, at: usize) {
         let machine = &self.machines[at];
-        let manifest = machine.manifest.as_ref().expect("started by it");
+        let manifest = machine.manifest.as_ref().expect("etcd starts only if it has a manifest");
         let listens = manifest.at.clone();
         let began = match (machine.data, &manifest.told) {
-            // It cannot listen where its machine is no more.
+            // etcd cannot listen on an address that the machine no longer has.
             _ if !machine.has(&listens) => None,
-            // One that was removed ends by itself, and is started in vain.
+            // A removed member exits every time it is started.
             (Some(id), _) => self.cluster.find(id).map(|_| id),
             (None, InitialCluster::New) => Some(self.begin_cluster(at, &listens)),
             (None, InitialCluster::Existing(peers)) => {
@@ -256,7 +261,8 @@ impl World {
             }
         };
         let machine = &mut self.machines[at];
-        // As somebody new: who it was is away for good, by whatever took its data.
+        // Without data, the machine starts as a new member. Its former member is permanently gone
+        // because of the data loss, not because of our action.
         machine.away &= machine.data.is_some();
         machine.listens = listens;
         machine.etcd = match began {
@@ -270,10 +276,10 @@ impl World {
         let name = self.machines[at].name();
         self.cluster.begun += 1;
         if self.cluster.begun > 1 {
-            self.broken("a second cluster", || format!("begins on m{at}"));
+            self.broken("a second cluster was bootstrapped", || format!("on m{at}"));
             return MemberId(0);
         }
-        self.told(|| format!("    m{at}: a new cluster"));
+        self.told(|| format!("    m{at}: bootstraps a new cluster"));
         self.cluster.members.clear();
         let first = self.cluster.add(url, false);
         first.member.name = name;
@@ -282,7 +288,8 @@ impl World {
         first.member.id
     }
 
-    // It asks another member who they all are, and begins only as one of just those.
+    // A new member fetches the member list from a peer, and starts only if the list equals its
+    // initial cluster.
     fn begin_member(&mut self, at: usize, url: &str, peers: &[String]) -> Option<MemberId> {
         let told = |id: MemberId| {
             let known = self.cluster.find(id);
@@ -294,7 +301,7 @@ impl World {
         let mut others = 0..self.machines.len();
         let near = |o: &usize| *o != at && self.reach(at, *o) && self.found(*o);
         let heard = others.any(|o| near(&o) && asked(&self.machines[o]));
-        // They are sorted, here and there.
+        // Both lists are sorted.
         let are = self.cluster.members.iter().map(|e| &e.member.peer_urls[0]);
         if !heard || !self.quorate(at) || !are.eq(peers) {
             return None;
@@ -304,10 +311,10 @@ impl World {
         let (id, before) = (own.member.id, own.begun);
         own.begun = true;
         own.log = 1;
-        self.told(|| format!("    m{at}: begins as {id}"));
+        self.told(|| format!("    m{at}: starts as member {id}"));
         if before {
-            self.broken("an identity twice", || {
-                format!("m{at} begins anew as {id}, which had begun")
+            self.broken("a member ID is used twice", || {
+                format!("m{at} starts without data as member {id}, which has run before")
             });
         }
         Some(id)

@@ -1,4 +1,4 @@
-//! What fails, and what is lost.
+//! Injects faults: power cuts, network partitions, data loss and machine replacement.
 
 use machine_plan::action::Action;
 use machine_plan::membership::{MemberId, quorum};
@@ -8,7 +8,7 @@ use crate::machine::{InitialCluster, Machine, Order, Process};
 use crate::schedule::MOST;
 use crate::world::World;
 
-/// What of a machine is lost.
+/// The state that a machine loses.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Lost {
     Etcd,
@@ -25,7 +25,7 @@ impl World {
     }
 
     pub(crate) fn side(&mut self, at: usize, mark: u8) {
-        // The first marks are shared; the last is nobody else's.
+        // Partitions 0 to 2 are shared. Any other value isolates the machine.
         let own = 10 + u8::try_from(at).unwrap_or_default();
         self.machines[at].side = if mark < 3 { mark } else { own };
     }
@@ -34,19 +34,20 @@ impl World {
         self.machines.iter_mut().for_each(|m| m.side = 0);
     }
 
-    /// Disks are only lost where the cluster outlives it, or where nobody else had joined it: nobody
-    /// joins a cluster that is dead, and taking one back from a copy is not tried here. Whether it was
-    /// lost.
+    /// Destroys state on the machine, and returns whether it did so. Data is lost only if the
+    /// cluster survives the loss or has no other member, because no machine can join a dead cluster
+    /// and restoring a backup is not simulated.
     pub(crate) fn lose(&mut self, at: usize, what: Lost) -> bool {
         let url = crate::agent::peer_url(&self.machines[at]);
         let leaves = matches!(self.machines[at].underway, Some(Action::LeaveEtcd { .. }));
         let removed = |id| match self.cluster.find(id).filter(|_| !leaves) {
             None => true,
-            // Nor a learner where it is now.
+            // A learner that is listed at another address also counts as removed.
             Some(e) => e.member.learner && e.member.peer_urls[0] != url,
         };
         let what = match what {
-            // Nothing would tell it that it is no member any more: that is seen to by hand.
+            // Without its ledger the machine cannot detect that it was removed, so an operator
+            // wipes it.
             Lost::Ledger if self.machines[at].data.is_some_and(removed) => Lost::All,
             what => what,
         };
@@ -67,22 +68,23 @@ impl World {
                 false => {}
             }
         }
-        // A founder that does not know yet that others have joined it.
+        // Skip a bootstrapping machine that does not know yet that others have joined.
         let own = &self.machines[at];
         let bootstrapping = own.order == Order::Ordered && own.membership.is_none();
         if what == Lost::Etcd && bootstrapping && self.cluster.members.len() > 1 {
             return false;
         }
-        // A learner that runs on without its directory may get its vote, and be the majority that is lost.
+        // A learner that keeps running without its directory could be promoted, and its loss could
+        // then cost the quorum.
         let learns = data.is_some_and(|id| !self.cluster.votes(id));
         let machine = &mut self.machines[at];
-        // A disk is replaced with the machine off. Etcd's directory may also be emptied while etcd runs
-        // on; not in the boot in which its member began, whose manifest says how: no shell is there
-        // to do it.
+        // A disk is replaced while the machine is off. The etcd directory may also be emptied under
+        // a running etcd, but not in the boot in which the member first started, because the
+        // manifest then still has the initial cluster. No shell exists to do that.
         let alone = |told: &InitialCluster| matches!(told, InitialCluster::Existing(peers) if peers.len() == 1);
-        // Another document may have changed that manifest since.
+        // A config change may have rewritten that manifest since.
         let now = Some(machine.boot.to_string());
-        // Nor where the ledger is lost as well: then it was the whole disk.
+        // If the ledger is lost too, the whole disk was lost, so etcd does not keep running.
         let joined = machine.membership.as_ref();
         let began_now = joined.is_none_or(|joined| joined.boot == now);
         let running = machine.manifest.as_ref().is_some_and(|m| alone(&m.told)) && !began_now;
@@ -105,7 +107,8 @@ impl World {
         true
     }
 
-    // A cluster of one, of which nobody else knows: somebody begins again, or its order is still there.
+    // Whether a one-member cluster may be lost. No other machine may know of it, and either an
+    // operator can bootstrap again or the bootstrap request is still pending.
     fn may_end(&self, at: usize, what: Lost) -> bool {
         let strange = |m: &Machine| m.membership.is_none() && m.data.is_none();
         let mut others = self
@@ -118,7 +121,7 @@ impl World {
         others.all(|(_, m)| strange(m)) && (what == Lost::All || again)
     }
 
-    /// Whether enough of the others keep theirs, and are where they are looked for.
+    /// Whether a quorum of the other voters keep their data and are at their listed addresses.
     pub(crate) fn data_outlives(&self, lost: MemberId) -> bool {
         let keeps = |m: &Machine, id| m.holds(id) && !self.is_astray(m);
         let held = |id: &MemberId| *id != lost && self.machines.iter().any(|m| keeps(m, *id));
@@ -126,14 +129,14 @@ impl World {
         left >= quorum(self.cluster.voters().count())
     }
 
-    /// Whether its member is listed where the machine is no more.
+    /// Whether the machine's member is listed at an address that the machine no longer uses.
     pub(crate) fn is_astray(&self, machine: &Machine) -> bool {
         let listed = machine.data.and_then(|id| self.cluster.find(id));
         let url = crate::machine::url(machine.identity.address);
         listed.is_some_and(|e| e.member.peer_urls[0] != url)
     }
 
-    /// Another machine in its place.
+    /// Replaces the machine with a new one, optionally with a new name or address.
     pub(crate) fn replace(&mut self, at: usize, name: bool, address: bool) {
         if self.machines[at].replaced >= 2 || !self.lose(at, Lost::All) {
             return;
@@ -151,7 +154,7 @@ impl World {
         }
     }
 
-    /// Set up anew under another's name.
+    /// Wipes the machine and sets it up with another machine's name.
     pub(crate) fn twin(&mut self, at: usize, of: usize) {
         let name = self.machines[of % self.machines.len()].identity.name;
         if name != self.machines[at].identity.name && self.lose(at, Lost::All) {
@@ -166,7 +169,8 @@ impl World {
         }
     }
 
-    /// All faults end; what was on its way arrives, renewals end, and all are turned on.
+    /// Ends all faults: heals partitions, finishes reinstalls, powers on every machine and delivers
+    /// in-flight requests.
     pub(crate) fn heal(&mut self) {
         self.unite();
         for at in 0..self.machines.len() {

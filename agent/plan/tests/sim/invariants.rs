@@ -1,5 +1,5 @@
-//! What must never be, and what must be in the end. Judged by what is true in
-//! the model, never by the planner's own rules.
+//! The safety invariants and the convergence condition. They are checked against the model's true
+//! state, never with the planner's own rules.
 
 use machine_plan::action::Action;
 use machine_plan::membership::{MemberId, quorum};
@@ -8,30 +8,31 @@ use crate::etcd::LOG;
 use crate::machine::{Machine, Order, Process, Seen};
 use crate::world::World;
 
-/// What went wrong.
+/// A violated invariant.
 #[derive(Debug, Clone)]
 pub(crate) struct Breach {
-    /// Which rule.
+    /// The name of the invariant.
     pub(crate) rule: &'static str,
     pub(crate) how: String,
 }
 
 impl World {
-    /// An action that an agent is about to carry out. `fresh`: all that it was decided from is so.
+    /// Checks an action that an agent is about to execute. `fresh` means that the observation
+    /// behind it is still accurate.
     pub(crate) fn judge(&mut self, at: usize, action: &Action, fresh: bool) {
         let rule = match action {
             Action::JoinEtcd { peer_url, .. } => self.joining(at, peer_url, fresh),
             Action::RemoveMember { id, .. } => self.removing(at, *id, fresh),
             Action::LeaveEtcd { id, .. } => {
                 let dear = self.cluster.votes(*id) && !self.outlives(at, *id);
-                (fresh && dear).then_some("quorum lost by our own act")
+                (fresh && dear).then_some("our own action lost quorum")
             }
             Action::PromoteMember { id, .. } => {
                 let early = self
                     .cluster
                     .find(*id)
                     .is_some_and(|e| e.member.learner && e.log * 10 < LOG * 9);
-                (fresh && early).then_some("promoted early")
+                (fresh && early).then_some("a learner is promoted before it has caught up")
             }
             Action::UpdateMember { id, peer_url, .. } => self.listing(at, *id, peer_url, fresh),
             Action::WriteFile { .. } | Action::RestartUnit { .. } => {
@@ -54,12 +55,12 @@ impl World {
                     .is_some_and(|e| e.member.id == membership.id);
                 let other = machine.data.is_some_and(|id| id != membership.id);
                 match &machine.membership {
-                    _ if membership.voter && learner => Some("a learner remembered as a voter"),
-                    _ if other => Some("remembered as whom it is not"),
+                    _ if membership.voter && learner => Some("a learner is recorded as a voter"),
+                    _ if other => Some("the recorded member ID does not match the etcd data"),
                     Some(joined)
                         if joined.voter && joined.id == membership.id && !membership.voter =>
                     {
-                        Some("a vote forgotten")
+                        Some("a voter is recorded as a learner again")
                     }
                     _ => None,
                 }
@@ -71,8 +72,8 @@ impl World {
         }
     }
 
-    /// The same of what takes a machine away from the others: one at a time. `held`: its turn was made
-    /// to last right before, or all is as it was seen.
+    /// Checks that actions make only one machine unavailable at a time. `held` means that the lock
+    /// was renewed just before, or that the observation is still accurate.
     pub(crate) fn judge_lock(&mut self, at: usize, action: &Action, seen: &Seen, held: bool) {
         let wish = self.machines[at].wish();
         let machine = &self.machines[at];
@@ -80,12 +81,13 @@ impl World {
         let runs = seen.answered && machine.manifest.is_some();
         let manifest = machine.manifest.as_ref().map(|m| &m.seen.digest);
         let right = wish.begun.iter().any(|digest| manifest == Some(digest));
-        // One that the others do not find any more is away already, as is one that cannot begin again
-        // where it was.
+        // A member is already unavailable if the others cannot find it, or if it cannot restart at
+        // its old address.
         let begins = |m: &crate::machine::Manifest| machine.has(&m.at);
         let found = match machine.etcd {
             Process::Up(_) => self.found(at),
-            // Nor does one that is down wait for another's lock, which may be waiting for it.
+            // A member that is down does not wait for another machine's lock, because the lock
+            // holder may be waiting for this member.
             _ => {
                 let lock = self.cluster.maintenance_lock.as_ref();
                 let anothers =
@@ -96,7 +98,7 @@ impl World {
         let takes_away = match action {
             Action::WriteFile { file } if file.path == wish.path => runs && found && !unit,
             Action::RestartUnit { .. } => runs && found,
-            // They do not find it until it is restarted, which is next.
+            // The others cannot find the member until it restarts, which is the next step.
             Action::UpdateMember { .. } => runs && found && !right,
             Action::WriteFile { file } if file.path == wish.api_path => {
                 seen.answered && seen.listens && machine.api_manifest.is_some()
@@ -110,7 +112,8 @@ impl World {
         }
     }
 
-    /// One machine is taken from the others by our own act, and counts as gone until it is well again.
+    /// Records that our own action has made a machine unavailable. It counts as unavailable until
+    /// it is healthy again.
     pub(crate) fn goes_away(&mut self, at: usize, id: MemberId, stays: bool, how: &str) {
         if self.cluster.voters().count() < 2 || !self.cluster.votes(id) {
             return;
@@ -121,50 +124,52 @@ impl World {
             *o != at && machine.away && votes && !self.well(*o)
         };
         if let Some(other) = (0..self.machines.len()).find(other) {
-            self.broken("two machines away at once", || {
+            self.broken("two machines are unavailable at once", || {
                 format!("m{at} ({how}), and m{other}")
             });
         }
         self.machines[at].away = stays;
     }
 
-    /// Whether the others can count on it.
+    /// Whether the machine is on, serves requests and is at its listed address.
     fn well(&self, at: usize) -> bool {
         self.machines[at].power && self.api_ready(at) && self.found(at)
     }
 
     fn joining(&self, at: usize, peer_url: &str, fresh: bool) -> Option<&'static str> {
         if self.machines[at].data.is_some() {
-            return Some("joins though it has data");
+            return Some("a machine joins although it has etcd data");
         }
         if !fresh || self.cluster.at(peer_url).is_some() {
             return None;
         }
         if self.cluster.learner().is_some() {
-            return Some("joins though there is a learner");
+            return Some("a machine joins although a learner exists");
         }
         let voters = self.cluster.voters().count();
         let run = self.running(at, self.cluster.voters());
         let dear = run < quorum(voters + 1) && (voters, run) != (1, 1);
-        dear.then_some("quorum risked by one more")
+        dear.then_some("adding a member risks quorum")
     }
 
     fn removing(&self, at: usize, id: MemberId, fresh: bool) -> Option<&'static str> {
-        // However old the look was: who has its data is a member, and what is lost never comes back.
+        // This applies even to a stale observation: a machine with data is a member, and lost data
+        // never returns.
         if self.machines.iter().any(|m| m.data == Some(id)) {
-            return Some("a member with its data is taken out");
+            return Some("a member is removed although its data exists");
         }
         if self.runner(id).is_some() && fresh {
-            return Some("a member that runs is taken out");
+            return Some("a running member is removed");
         }
         let dear = self.cluster.votes(id) && !self.outlives(at, id);
-        (fresh && dear).then_some("quorum lost by our own act")
+        (fresh && dear).then_some("our own action lost quorum")
     }
 
     fn listing(&mut self, at: usize, id: MemberId, url: &str, fresh: bool) -> Option<&'static str> {
-        // However old the look was: etcd may take it for a voter then.
+        // This applies even to a stale observation, because etcd may treat the updated learner as a
+        // voter.
         if self.cluster.learner().is_some_and(|e| e.member.id == id) {
-            return Some("a learner is listed elsewhere");
+            return Some("a learner's peer URL is changed");
         }
         let machine = &mut self.machines[at];
         let wish = machine.wish();
@@ -172,9 +177,9 @@ impl World {
             return None;
         }
         if machine.data != Some(id) || wish.desired.etcd.peer_url != url {
-            return Some("another's address is listed");
+            return Some("a peer URL update has another machine's member ID or address");
         }
-        // It is restarted next.
+        // The member is restarted next.
         let right = |m: &crate::machine::Manifest| wish.begun.contains(&m.seen.digest);
         match machine.etcd {
             Process::Up(id) if machine.manifest.as_ref().is_some_and(|m| !right(m)) => {
@@ -184,27 +189,27 @@ impl World {
         }
     }
 
-    // It goes away for the time of a restart. Of two each is the quorum: they are restarted all the
-    // same, for nothing would ever change that.
+    // Checks that the cluster keeps quorum while this member restarts. A cluster of two needs both
+    // members for quorum; they may restart anyway, because waiting would never help.
     fn absent(&self, at: usize, id: MemberId) -> Option<&'static str> {
         let voters = self.cluster.voters().count();
-        // Nor of one that the others do not find any more.
+        // The check also skips a member that the others already cannot find.
         let missed = voters <= 2 || !self.found(at);
         if !self.quorate(at) || !self.cluster.votes(id) || missed {
             return None;
         }
         let others = self.cluster.voters().filter(|voter| *voter != id);
-        (self.running(at, others) < quorum(voters)).then_some("quorum lost by our own act")
+        (self.running(at, others) < quorum(voters)).then_some("our own action lost quorum")
     }
 
-    /// What must hold at any moment, whoever did it.
+    /// Checks the invariants that must hold after every step, whatever caused the change.
     pub(crate) fn check(&mut self) {
         for at in 0..self.machines.len() {
             if self.well(at) {
                 self.machines[at].away = false;
             }
             if self.machines[at].orders.is_stray() {
-                self.broken("a start is prepared that nobody has ordered", || {
+                self.broken("a boot is prepared without a pending operation", || {
                     format!("m{at}")
                 });
             }
@@ -213,12 +218,12 @@ impl World {
             };
             let twice = self.machines.iter().filter(|m| m.data == Some(id)).count();
             if twice > 1 {
-                self.broken("an identity twice", || format!("{twice} machines are {id}"));
+                self.broken("a member ID is used twice", || format!("{twice} machines have the data of member {id}"));
             }
         }
     }
 
-    /// Why there is still something to wait for.
+    /// Returns the reason why the machines have not converged yet, or `None` if they have.
     pub(crate) fn unfinished(&mut self) -> Option<String> {
         if self.cluster.begun != 1 || self.cluster.members.len() != self.machines.len() {
             let members: Vec<_> = self
@@ -226,7 +231,7 @@ impl World {
                 .into_iter()
                 .map(|m| (m.id.0, m.name))
                 .collect();
-            return Some(format!("{} members {members:?}", self.cluster.begun));
+            return Some(format!("{} clusters bootstrapped, members: {members:?}", self.cluster.begun));
         }
         if let Some(seen) = &self.cluster.maintenance_lock
             && self.cluster.find(seen.maintenance_lock.member).is_some()
@@ -250,38 +255,38 @@ impl World {
         wish: &crate::machine::Wish,
     ) -> Option<&'static str> {
         if machine.orders.open.is_some() || !machine.power {
-            return Some("has an order to go down, or is down");
+            return Some("the machine has a pending operation or is off");
         }
         let Some(id) = machine.data else {
-            return Some("has no data");
+            return Some("the machine has no etcd data");
         };
         let manifest = machine.manifest.as_ref().map(|m| &m.seen.digest);
         let joined = machine.membership.as_ref();
         if !self.cluster.votes(id) {
-            return Some("has no vote");
+            return Some("the member is not a voter");
         }
         if machine.etcd != Process::Up(id) {
-            return Some("etcd does not run");
+            return Some("etcd is not running");
         }
         let listed = self.cluster.find(id).map(|e| &e.member.peer_urls[0]);
         if listed != Some(&wish.desired.etcd.peer_url) {
-            return Some("is listed where it is no more");
+            return Some("the member is listed at an old address");
         }
-        // What was accepted last is in force.
+        // The last accepted config must be active.
         if !wish.begun.iter().any(|digest| manifest == Some(digest)) {
-            return Some("runs by another document");
+            return Some("etcd runs with an outdated config");
         }
         let api = machine.api_manifest.as_ref().map(|seen| &seen.digest);
         if api != wish.api.as_ref() {
-            return Some("its API runs by another document");
+            return Some("the API server runs with an outdated config");
         }
         if joined.is_none_or(|joined| joined.id != id || !joined.voter) {
-            return Some("does not remember who it is");
+            return Some("the machine has not recorded that it is this voter");
         }
         if machine.order == Order::Ordered {
-            return Some("its order is not done");
+            return Some("the bootstrap is still pending");
         }
         let serves = machine.api == Some(0) || machine.identity.apart;
-        (!serves).then_some("its API does not listen")
+        (!serves).then_some("the API server is not listening")
     }
 }

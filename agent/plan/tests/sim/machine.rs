@@ -1,4 +1,4 @@
-//! One machine: what its disks keep, what its power takes along, and what it should be.
+//! The model of one machine: its persistent state, its volatile state and its desired state.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,40 +28,40 @@ pub(crate) enum Order {
     Done,
 }
 
-/// Who a machine is, and which of the documents it has accepted.
+/// A machine's name, address and role, and the config generation that it has accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Identity {
     pub(crate) name: u8,
     pub(crate) address: u8,
     pub(crate) generation: u8,
-    /// It is of role `etcd`.
+    /// Whether the machine has role `etcd`.
     pub(crate) apart: bool,
 }
 
-/// etcd's process.
+/// The state of the etcd process.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Process {
     Down,
-    /// For so many ticks more.
+    /// Starts after this many more ticks.
     Starting(u8),
-    /// As this member, whatever has become of its directory since.
+    /// Runs as this member, even if its data directory has been emptied since.
     Up(MemberId),
 }
 
-/// How a manifest tells etcd to begin.
+/// The initial cluster setting in an etcd manifest.
 #[derive(Clone)]
 pub(crate) enum InitialCluster {
     New,
-    /// With these peers, sorted.
+    /// Joins a cluster with these peer URLs, sorted.
     Existing(Vec<String>),
 }
 
-/// A static pod's manifest in kubelet's folder, or a unit's arguments.
+/// A static pod manifest, or the arguments file of the etcd unit.
 #[derive(Clone)]
 pub(crate) struct Manifest {
     pub(crate) seen: FileSeen,
     pub(crate) told: InitialCluster,
-    /// Where it listens for its peers, if it is etcd's.
+    /// The peer URL that etcd listens on. Empty for other manifests.
     pub(crate) at: String,
 }
 
@@ -89,63 +89,64 @@ impl Manifest {
     }
 }
 
-/// What an agent has seen and wants to do about it.
+/// The actions that an agent has planned, and facts about the observation behind them.
 #[derive(Clone)]
 pub(crate) struct Seen {
     pub(crate) actions: Vec<Action>,
-    /// Whether all of it was seen at once.
+    /// Whether everything was observed at the same moment.
     pub(crate) whole: bool,
-    /// Whether somebody has told who the members are.
+    /// Whether the member list query got a response.
     pub(crate) answered: bool,
-    /// Whether somebody listens where the API server should.
+    /// Whether anything listens on the API server's port.
     pub(crate) listens: bool,
 }
 
 #[derive(Clone)]
 pub(crate) struct Machine {
     pub(crate) identity: Identity,
-    // Durable.
+    // Persistent state.
     pub(crate) order: Order,
     pub(crate) membership: Option<Membership>,
-    /// The last order about its member.
+    /// The last operation on this machine's etcd member.
     pub(crate) etcd_order: Option<EtcdOrder>,
     /// The member whose data is here.
     pub(crate) data: Option<MemberId>,
-    // Gone with the power.
-    /// What etcd is run by.
+    // Volatile state, lost in a power cut.
+    /// The manifest that etcd runs from.
     pub(crate) manifest: Option<Manifest>,
-    /// A unit's arguments, which it is not run by before it is told, and what it was told last.
+    /// The etcd unit's arguments file, which takes effect only when the unit is started.
+    /// `unit_inputs` records the inputs of the last start.
     pub(crate) arguments: Option<Manifest>,
     pub(crate) note: Option<String>,
     pub(crate) etcd: Process,
-    /// Where that listens, as long as it runs.
+    /// The peer URL that the running etcd listens on.
     pub(crate) listens: String,
-    /// The address before this one, while the machine still has it.
+    /// The previous address, as long as the machine still has it.
     pub(crate) former: Option<u8>,
     pub(crate) api_manifest: Option<FileSeen>,
     /// Ticks until the API server listens.
     pub(crate) api: Option<u8>,
-    /// Which boot this is.
+    /// A counter that identifies the current boot.
     pub(crate) boot: u8,
-    /// The members, asked for at the beginning of a look.
+    /// The member list and lock that were queried at the start of a reconcile pass.
     pub(crate) asked: Option<(Probe<Vec<Member>>, Probe<LockSeen>)>,
     pub(crate) seen: Option<Seen>,
-    /// Of an agent that was killed.
+    /// The request that was in flight when the agent was killed.
     pub(crate) underway: Option<Action>,
-    /// What its status says is next.
+    /// The next step that the machine's status recommends.
     pub(crate) next_step: Option<String>,
     pub(crate) orders: Orders,
-    // The world's.
-    /// Away by our own act, and not well since.
+    // State that belongs to the simulation.
+    /// Whether our own action made the machine unavailable and it has not been healthy since.
     pub(crate) away: bool,
     pub(crate) power: bool,
-    /// Machines with the same mark reach each other.
+    /// Machines in the same network partition can reach each other.
     pub(crate) side: u8,
     pub(crate) slow: bool,
     pub(crate) now: i64,
-    /// Orders about its member, so far.
+    /// The number of etcd operations requested so far.
     pub(crate) etcd_orders: u8,
-    /// Others that have been in its place, and addresses that it has had.
+    /// How often the machine has been replaced. `moves` counts its address changes.
     pub(crate) replaced: u8,
     pub(crate) moves: u8,
     wish: Option<Rc<Wish>>,
@@ -190,7 +191,7 @@ impl Machine {
         }
     }
 
-    /// Its power goes: what was in memory goes along.
+    /// Clears the volatile state, as a power cut does.
     pub(crate) fn stop(&mut self) {
         self.boot = self.boot.wrapping_add(1);
         self.manifest = None;
@@ -206,7 +207,7 @@ impl Machine {
         self.orders.power_goes();
     }
 
-    /// What it should be by now.
+    /// Returns the machine's current desired state.
     pub(crate) fn wish(&mut self) -> Rc<Wish> {
         let (identity, joined) = (self.identity, self.membership.as_ref());
         let wish = self.wish.take();
@@ -221,24 +222,24 @@ impl Machine {
         hostname(self.identity.name)
     }
 
-    /// Whether it has the address of this peer URL.
+    /// Whether the machine has the address in this peer URL.
     pub(crate) fn has(&self, peer_url: &str) -> bool {
         let own = [Some(self.identity.address), self.former];
         own.into_iter().flatten().any(|a| url(a) == peer_url)
     }
 
-    /// What is ordered about its member and not carried out.
+    /// Returns the kind of the pending etcd operation, if there is one.
     pub(crate) fn ordered(&self) -> Option<&EtcdVerb> {
         let order = self.etcd_order.as_ref()?;
         (!order.done).then_some(&order.verb)
     }
 
-    /// Whether this member's data is here, and stays.
+    /// Whether the machine has this member's data and no pending operation will discard it.
     pub(crate) fn holds(&self, id: MemberId) -> bool {
         self.data == Some(id) && self.ordered().is_none() && !self.orders.leaves()
     }
 
-    /// How many ticks a start takes.
+    /// Returns the number of ticks that a process needs to start.
     pub(crate) fn start(&self) -> u8 {
         if self.slow { 4 } else { 0 }
     }
@@ -248,7 +249,7 @@ pub(crate) fn hostname(name: u8) -> String {
     format!("cp{name}")
 }
 
-/// Where the member on this address is.
+/// Returns the peer URL for this address.
 pub(crate) fn url(address: u8) -> String {
     format!("https://192.0.2.{}:2380", address + 1)
 }
@@ -259,21 +260,21 @@ fn peers(joined: Option<&Membership>) -> Option<&Peers> {
     joined.map(|joined| &joined.initial_cluster)
 }
 
-/// What a machine should be. Rendered once for all that it depends on:
-/// a test below says that this is all.
+/// A machine's desired state, cached by identity and initial peers. A test below checks that it
+/// depends on nothing else.
 pub(crate) struct Wish {
     identity: Identity,
     peers: Option<Peers>,
     pub(crate) desired: Desired,
-    /// Where etcd's manifest goes.
+    /// The path of the etcd manifest.
     pub(crate) path: String,
-    /// Where the API server's does; nowhere where there is none.
+    /// The path of the API server manifest. Empty if the machine has no API server.
     pub(crate) api_path: String,
     /// Digest of the API server's manifest.
     pub(crate) api: Option<String>,
-    /// Digest of the objects that it applies.
+    /// Digest of the Kubernetes objects that the machine applies.
     pub(crate) objects: String,
-    /// Digests of the manifests that are right once etcd has begun.
+    /// Digests of the manifests that count as up to date once etcd has started.
     pub(crate) begun: Vec<String>,
 }
 
@@ -316,7 +317,7 @@ impl Wish {
     }
 }
 
-/// What a machine should be before it has joined, and what that was made of.
+/// A machine's desired state before it has joined, with the inputs that produced it.
 struct Base {
     bundle: Bundle,
     facts: HostFacts,
@@ -343,9 +344,9 @@ fn base(identity: Identity) -> Rc<Base> {
         text.replace(version, &with)
     };
     let bundle = machine_config::read(text.as_bytes());
-    let bundle = bundle.expect("a valid document");
+    let bundle = bundle.expect("the config is valid");
     let address = format!("192.0.2.{}", identity.address + 1);
-    let facts = HostFacts::at(address.parse().expect("an address"));
+    let facts = HostFacts::at(address.parse().expect("the address is valid"));
     let base = Rc::new(Base {
         desired: whole(&bundle, &facts, None),
         bundle,
@@ -355,7 +356,8 @@ fn base(identity: Identity) -> Rc<Base> {
     base
 }
 
-// Which addresses are on its list only matters to the adapter: a person keeps it as it should be.
+// Only the adapter reads the member list in the config, and the operator is assumed to keep it
+// correct.
 fn of_etcd(name: &str, beat: u16) -> String {
     let text = OF_ETCD.replace("hostname: etcd1", &format!("hostname: {name}"));
     let argument = "{ name: quota-backend-bytes, value: 4294967296 }";
@@ -367,7 +369,7 @@ fn of_etcd(name: &str, beat: u16) -> String {
 fn whole(bundle: &Bundle, facts: &HostFacts, joined: Option<&Membership>) -> Desired {
     let secrets = bundle.secrets.as_ref().expect("secrets");
     let mut desired = Desired::new(&bundle.config, secrets, facts, None, joined);
-    // No stage that is asked here has to do with these, but for the digest of the objects.
+    // The simulated stages do not use these, except for the digest of the objects.
     desired.objects.wanted.clear();
     desired.authorities.clear();
     desired.leaves.clear();
@@ -376,7 +378,8 @@ fn whole(bundle: &Bundle, facts: &HostFacts, joined: Option<&Membership>) -> Des
     desired
 }
 
-// As by `whole`, of which a membership only changes one file: a test below says so.
+// A faster equivalent of `render_desired`. It relies on the membership affecting only one file,
+// which a test below checks.
 fn desired(identity: Identity, joined: Option<&Membership>) -> Desired {
     let base = base(identity);
     let mut desired = base.desired.clone();

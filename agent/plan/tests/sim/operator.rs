@@ -1,4 +1,5 @@
-//! Who gives orders: by the machine API's rules, and by what status says is next.
+//! The simulated operator, who sends requests subject to the machine API's checks and follows the
+//! next step in a machine's status.
 
 use machine_plan::action::Action;
 use machine_plan::maintenance_lock::{self, MaintenanceLock, Purpose, Stand, may_be_missed};
@@ -12,8 +13,9 @@ use crate::schedule::{MOST, Verb};
 use crate::world::World;
 
 impl World {
-    /// Refused as the machine API refuses it: with data or a membership here, or where the cluster
-    /// answers. Nobody orders it twice at once, nor where he cannot know whether there is a cluster.
+    /// Requests a bootstrap. As in the machine API, the request is refused if the machine has etcd
+    /// data or a membership, or if the cluster responds. The operator never requests two bootstraps
+    /// at once, nor one while a cluster exists.
     pub(crate) fn bootstrap(&mut self, at: usize) {
         let machine = &self.machines[at];
         let free = machine.data.is_none() && machine.membership.is_none();
@@ -24,7 +26,7 @@ impl World {
         }
     }
 
-    /// machinectl etcd remove, asked of this machine.
+    /// Sends `machinectl etcd remove` to this machine.
     pub(crate) fn remove(&mut self, at: usize, id: MemberId, force: bool) {
         let mut others = 0..self.machines.len();
         let heard = others.any(|other| self.reach(at, other) && self.answers(other));
@@ -35,7 +37,8 @@ impl World {
         let Some(member) = members.iter().find(|m| m.id == id) else {
             return;
         };
-        // By force only while all others' data is there, and stays: together that can be a majority.
+        // Force a removal only if all other voters have and keep their data. Otherwise the combined
+        // losses could cost the quorum.
         let held = |other| other == id || self.machines.iter().any(|m| m.holds(other));
         let discards = !self.cluster.voters().all(held);
         let maintenance_lock = self
@@ -44,13 +47,15 @@ impl World {
             .as_ref()
             .map(|seen| &seen.maintenance_lock);
         let leaves = maintenance_lock::removal_refused(&members, id, maintenance_lock).is_some();
-        // By force where nobody has such an order any more: it was lost with its ledger.
+        // The lock is overridden by force if no machine has the leave operation any more, because
+        // it was lost with the ledger.
         let ordered = self
             .machines
             .iter()
             .any(|m| m.ordered().is_some() || m.orders.leaves());
         let leaves = leaves && ordered;
-        // Nor while a voter has not heard of its vote: it asks the others, who may then be gone.
+        // Do not force a removal while a voter has not learned of its promotion. It must query the
+        // other members, which could then be gone.
         let unheard = |m: &Machine| {
             let votes = m.data.is_some_and(|id| self.cluster.votes(id));
             votes && m.membership.as_ref().is_some_and(|joined| !joined.voter)
@@ -62,22 +67,24 @@ impl World {
         if removal_refused(&members, id).is_some() || refused {
             return;
         }
-        self.told(|| format!("    removed by hand: {id}"));
+        self.told(|| format!("    the operator removes member {id}"));
         let quorate = self.quorate(at);
         let done = self.take_out(at, id);
         if quorate && !(done && self.quorate(at)) {
-            self.broken("quorum lost by our own act", || {
-                format!("m{at} removes {id} by order")
+            self.broken("our own action lost quorum", || {
+                format!("m{at} removes member {id} on request")
             });
         }
-        // A founder that does not know yet who it is: who takes it out by force sees to it.
+        // An operator who forcibly removes the first member before it has recorded its ID also
+        // wipes that machine.
         let forgotten = |m: &Machine| m.data == Some(id) && m.membership.is_none();
         if let Some(of) = self.machines.iter().position(forgotten) {
             self.lose(of, Lost::All);
         }
     }
 
-    // A voter that runs on without its directory answers until it ends: who knows does not count on it.
+    // Marks members without data as unreachable. A voter without its directory responds until it
+    // exits, but an operator who knows of the loss does not count on it.
     pub(crate) fn without_ghosts(&self, members: &[Member]) -> Vec<Member> {
         let has = |id| self.machines.iter().any(|m| m.data == Some(id));
         let seen = |member: &Member| {
@@ -93,8 +100,8 @@ impl World {
         members.iter().map(seen).collect()
     }
 
-    /// machinectl etcd leave, with the guards of the machine API. Data is discarded on one machine after
-    /// the other, as people are told.
+    /// Sends `machinectl etcd leave`, with the machine API's checks. As the documentation advises,
+    /// data is discarded on only one machine at a time.
     pub(crate) fn leave(&mut self, at: usize, discard: bool) {
         let machine = &self.machines[at];
         if !machine.power {
@@ -124,7 +131,8 @@ impl World {
                 dear || open || !self.may_go_down(at, Purpose::Leave)
             }
             Some(own) => removal_refused(&members, own.id).is_some(),
-            // Who does not remember who it is may be one that is listed elsewhere.
+            // A machine without a stored membership may still be a member that is listed at another
+            // address.
             None if machine.membership.is_none() => {
                 !discard
                     || machine
@@ -135,7 +143,8 @@ impl World {
         };
         let counted = self.without_ghosts(&members);
         let missed = own.is_some_and(|own| removal_refused(&counted, own.id).is_some());
-        // Nor does one leave meanwhile: together that can be a majority.
+        // No member leaves during a discard either, because the combined losses could cost the
+        // quorum.
         if refused || discards || missed || (discard && open) {
             return;
         }
@@ -158,11 +167,11 @@ impl World {
         });
     }
 
-    /// Its member's data is kept aside, and who it was is forgotten.
+    /// Sets the member's data aside and deletes the stored membership.
     pub(crate) fn set_aside(&mut self, at: usize) {
         let machine = &self.machines[at];
         if let (Some(id), Process::Up(_)) = (machine.data, machine.etcd) {
-            self.broken("data set aside under a running etcd", || {
+            self.broken("etcd data is set aside while etcd is running", || {
                 format!("m{at}: {id}")
             });
         }
@@ -171,7 +180,8 @@ impl World {
         machine.data = None;
     }
 
-    // Who does not answer is missed already.
+    // Acquires the maintenance lock if needed. A member that is not responding is already
+    // unavailable, so it may always go down.
     pub(crate) fn may_go_down(&mut self, at: usize, how: Purpose) -> bool {
         let Process::Up(id) = self.machines[at].etcd else {
             return true;
@@ -200,19 +210,21 @@ impl World {
         self.cluster.acquire_lock(&maintenance_lock, over)
     }
 
-    /// Another document is in force.
+    /// Applies a different config.
     pub(crate) fn apply(&mut self, at: usize) {
         let identity = &mut self.machines[at].identity;
         identity.generation = 1 - identity.generation;
     }
 
-    /// Another document gives it another address; the last one stays there for now, or not. One machine
-    /// after the other, as people are told: not while a member is listed where it is no more or not yet,
-    /// while a request is on its way that lists one anew, or while a voter's data is gone or going.
+    /// Applies a config with a new address. If `keeps_old` is set, the old address stays for now.
+    ///
+    /// As the documentation advises, only one machine moves at a time. Nothing happens while a
+    /// member is not at its listed address, while a peer URL update is in flight, or while a
+    /// voter's data is lost or about to be discarded.
     pub(crate) fn moves(&mut self, at: usize, keeps: bool) {
         let astray = |m: &Machine| {
             let underway = matches!(m.underway, Some(Action::UpdateMember { .. }));
-            // One that is off, or is just starting, is not there yet either.
+            // A machine that is off or still starting has not finished its move either.
             let there = matches!(m.etcd, Process::Up(_)) && m.listens == url(m.identity.address);
             let moved = m.moves > 0 && !there;
             underway || moved || self.is_astray(m)
@@ -221,7 +233,7 @@ impl World {
         if !self.cluster.voters().all(held) {
             return;
         }
-        // A learner that does not remember who it is would be found by nobody, and knows nobody.
+        // A learner without a stored membership could neither be found nor find any other member.
         let machine = &self.machines[at];
         let learns = machine.data.is_some_and(|id| !self.cluster.votes(id));
         let forgot = learns && machine.membership.is_none();
@@ -236,12 +248,12 @@ impl World {
         machine.identity.address = fresh;
     }
 
-    /// Does what this machine's status says is next, as far as it is true.
+    /// Follows the next step in this machine's status, if the condition in that advice holds.
     pub(crate) fn obey(&mut self, at: usize) {
         let Some(next) = self.machines[at].next_step.take() else {
             return;
         };
-        self.told(|| format!("    m{at} says: {next}"));
+        self.told(|| format!("    m{at} recommends: {next}"));
         let removed = next.split("machinectl etcd remove ").nth(1);
         match removed.map(str::parse::<MemberId>) {
             Some(Ok(id)) if !self.lives(id) => self.remove(at, id, false),
@@ -250,13 +262,13 @@ impl World {
             None if next.contains("machinectl bootstrap") => self.bootstrap(at),
             None if next.contains("machinectl etcd leave --discard") => self.leave(at, true),
             None if next.contains("machinectl etcd join") => self.machines[at].etcd_order = None,
-            None if next.contains("another hostname") => self.rename(at),
+            None if next.contains("a different hostname") => self.rename(at),
             None if next.contains("reboot") => self.order(at, Verb::Reboot),
             None => {}
         }
     }
 
-    // A name that nobody has, and no member had.
+    // Gives the machine a name that no machine or member uses.
     fn rename(&mut self, at: usize) {
         let free = |name: &u8| {
             let hostname = hostname(*name);
@@ -271,7 +283,7 @@ impl World {
         }
     }
 
-    /// Takes out, one by one, the members whose machine is no more.
+    /// Removes one member whose machine no longer exists, if there is such a member.
     pub(crate) fn remove_the_gone(&mut self, at: usize) {
         let gone = |id: &MemberId| {
             let member = &self.cluster.find(*id).expect("listed").member;
@@ -287,7 +299,7 @@ impl World {
         }
     }
 
-    /// Whether there is still a machine that is, or is about to be, this member.
+    /// Whether any machine is, or is about to become, this member.
     fn lives(&self, id: MemberId) -> bool {
         let is = |m: &Machine| {
             let joined = m.membership.as_ref().is_some_and(|joined| joined.id == id);

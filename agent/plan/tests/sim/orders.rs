@@ -1,5 +1,6 @@
-//! Reboot, shutdown, upgrade, rollback and reset: the record as the agent keeps it, the effects that the real planner asks for, and what the
-//! next start makes of them. And a medium that renews a disk.
+//! Models reboot, shutdown, upgrade, rollback and reset: the agent's operation record, the actions
+//! from the real planner, and their result at the next boot. Also models a reinstall that keeps
+//! data.
 
 use machine_plan::action::Action;
 use machine_plan::disks::{Disk, Holds, Part};
@@ -16,26 +17,28 @@ use crate::machine::{Machine, Process, Seen};
 use crate::schedule::Verb;
 use crate::world::World;
 
-/// The version of the medium.
+/// The major version of the installer image.
 const MEDIUM: u8 = 2;
 
 fn version(major: u8) -> Version {
-    format!("{major}.0.0").parse().expect("a version")
+    format!("{major}.0.0").parse().expect("the version is valid")
 }
 
-/// What a machine has of all that.
+/// A machine's operation state and installed versions.
 #[derive(Clone, Default)]
 pub(crate) struct Orders {
-    /// The open one, which outlives the agent; what was seen of it does not.
+    /// The pending operation. Its record survives an agent restart, but its observed progress does
+    /// not.
     pub(crate) open: Option<OpenOrder>,
     pub(crate) retire: Retire,
-    /// What the boot loader, or the state partition's name, says of the next start.
+    /// The operation that the boot loader or the state partition's name has prepared for the next
+    /// boot.
     pub(crate) prepared: Option<MachineOrder>,
     running: Version,
     other: Option<Version>,
-    /// Its boot partition has no first block.
+    /// Whether the first block of the boot partition is erased.
     disabled: bool,
-    /// It runs from the medium, which has taken so many steps.
+    /// The number of completed reinstall steps, while the machine runs from the installer image.
     pub(crate) renewing: Option<usize>,
     given: u8,
 }
@@ -50,7 +53,7 @@ impl Orders {
         self.retire = Retire::Nothing;
     }
 
-    /// Only a reset is in the ledger.
+    /// Only a reset is stored in the ledger, so a power cut drops any other operation.
     pub(crate) fn power_goes(&mut self) {
         self.killed();
         self.open
@@ -64,7 +67,7 @@ impl Orders {
             .is_some_and(|open| open.order.verb.leaves())
     }
 
-    /// A start that was prepared has its order.
+    /// Whether a boot is prepared for an operation that is no longer pending.
     pub(crate) fn is_stray(&self) -> bool {
         self.prepared.as_ref().is_some_and(|prepared| {
             self.open
@@ -75,7 +78,7 @@ impl Orders {
 }
 
 impl World {
-    /// With the guards of the machine API.
+    /// Requests an operation, with the machine API's checks.
     pub(crate) fn order(&mut self, at: usize, verb: Verb) {
         let machine = &self.machines[at];
         let (orders, works) = (&machine.orders, Default::default());
@@ -124,7 +127,8 @@ impl World {
         }
     }
 
-    // As of an order to leave: not while another's data is set aside, nor counting on a voter whose data is gone.
+    // Applies the same rules as for `etcd leave`: no other etcd operation may be pending, and
+    // voters without data do not count.
     fn may_leave(&self, at: usize) -> bool {
         let members = self.without_ghosts(&self.listed(at));
         let own = members
@@ -145,7 +149,8 @@ impl World {
         }
     }
 
-    /// One of an order's effects, unless that order is open no more. `whole`: the agent is not killed in it.
+    /// Executes one action of an operation, unless the operation is no longer pending. `completes`
+    /// is false if the agent is killed during the action.
     pub(crate) fn step_down(&mut self, at: usize, id: &str, action: &Action, whole: bool) -> bool {
         let machine = &mut self.machines[at];
         let Some(open) = machine
@@ -158,7 +163,7 @@ impl World {
         };
         open.idle = Default::default();
         match action {
-            // One pod, which has left by the second pass.
+            // A slow machine has one pod, which is gone by the second pass.
             Action::EvictPods { left, .. } => {
                 let on_node = vec![NodePod::default(); usize::from(left.is_none() && machine.slow)];
                 let mut drainer = Drainer::new(DrainLimits::of(&open.order, true));
@@ -189,7 +194,8 @@ impl World {
         true
     }
 
-    /// Before a machine goes down. `fresh`: all that it was decided from is so; `held`: or its lock was renewed right before.
+    /// Checks the invariants before a machine goes down. `fresh` means that the observation is
+    /// still accurate. `held` means that it is fresh or that the lock was renewed just before.
     pub(crate) fn judge_going_down(&mut self, at: usize, seen: &Seen, fresh: bool, held: bool) {
         let machine = &self.machines[at];
         let asked = machine
@@ -206,8 +212,8 @@ impl World {
         let voters = self.cluster.voters().count();
         let others = self.running(at, self.cluster.voters().filter(|voter| *voter != id));
         if fresh && voters > 1 && others < machine_plan::membership::quorum(voters) {
-            self.broken("quorum lost by our own act", || {
-                format!("m{at} goes down by order")
+            self.broken("our own action lost quorum", || {
+                format!("m{at} goes down on request")
             });
         }
         if held {
@@ -215,7 +221,8 @@ impl World {
         }
     }
 
-    /// Its power has gone, or it has gone down: the next start is what was prepared.
+    /// Carries out the operation that was prepared for the next boot, after a power cut or a
+    /// shutdown.
     pub(crate) fn starts(&mut self, at: usize) {
         let Machine { orders, data, .. } = &mut self.machines[at];
         let Some(order) = orders.prepared.take() else {
@@ -231,13 +238,13 @@ impl World {
                 if data.is_some_and(|id| self.cluster.votes(id)) && wipe.etcd && !order.force {
                     self.broken("a voter's data is wiped", || format!("m{at}: {}", order.id));
                 }
-                // It is given the same config again.
+                // The operator applies the same config again.
                 self.lose(at, if wipe.etcd { Lost::All } else { Lost::Ledger });
             }
         }
     }
 
-    /// Somebody starts it from a medium that renews.
+    /// Boots the machine from an installer image that reinstalls and keeps data.
     pub(crate) fn renew(&mut self, at: usize) {
         self.machines[at].stop();
         self.starts(at);
@@ -245,7 +252,7 @@ impl World {
         self.machines[at].orders.renewing = Some(0);
     }
 
-    /// The medium's next step.
+    /// Runs the next reinstall step.
     pub(crate) fn renews(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let orders = &mut machine.orders;
@@ -278,7 +285,7 @@ impl World {
                         .chain([orders.running])
                         .all(|has| has < version(MEDIUM))
                 {
-                    self.broken("a renewal is left half done", || format!("m{at}"));
+                    self.broken("a reinstall is left incomplete", || format!("m{at}"));
                 }
             }
         }

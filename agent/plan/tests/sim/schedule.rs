@@ -1,22 +1,22 @@
-//! What happens, in which order: drawn from a seed, printed, run again.
+//! Schedules: sequences of events that are generated from a seed and can be printed and replayed.
 
 use std::fmt;
 
-/// Machines of a world, at most.
+/// The maximum number of machines in a simulation.
 pub(crate) const MOST: u8 = 5;
 
-/// How an agent ends in the middle of an effect.
+/// The point during an action at which the agent is killed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Death {
-    /// Before anything has come of it.
+    /// Before the action has any effect.
     Before,
-    /// Done, but not remembered.
+    /// After the action took effect, but before the result is stored.
     After,
-    /// The request is on its way: it arrives later, or not at all.
+    /// While the request is in flight. It arrives later or never.
     Underway,
 }
 
-/// For what a machine goes down.
+/// An operation that takes a machine down.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Verb {
     Reboot,
@@ -29,70 +29,73 @@ pub(crate) enum Verb {
     ForcedReset,
 }
 
-/// One thing that happens to one machine.
+/// An event on one machine.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Event {
-    /// Everybody ticks and turns once.
+    /// Every machine ticks and reconciles once.
     Round,
-    /// Its agent looks and acts.
+    /// The agent runs a reconcile pass.
     MaintenanceLock,
-    /// The same, but it is killed at this effect.
+    /// The agent runs a reconcile pass, but is killed at the action with this index.
     Killed(u8, Death),
-    /// It asks for the members; the rest of its look is at the next `Look`, `Turn` or `Killed`.
+    /// The agent queries the member list. The rest of the pass runs at the next `Plan`, `Reconcile`
+    /// or `Killed`.
     Ask,
-    /// It looks, and acts on that only at the next `Late`.
+    /// The agent observes and plans, but acts only at the next `ExecuteLate`.
     Look,
-    /// It acts on what it saw then.
+    /// The agent executes its earlier plan.
     Late,
-    /// A turn in which nobody answered in time.
+    /// The agent runs a reconcile pass in which the member query times out.
     Blind,
-    /// A request of an agent that was killed arrives.
+    /// The in-flight request of a killed agent arrives.
     Arrives,
-    /// kubelet, etcd and the API server do what they do by themselves.
+    /// The kubelet, etcd and the API server advance by one tick.
     Tick,
     /// etcd's process is killed.
     KillEtcd,
-    /// The API server's.
+    /// The API server is killed.
     KillApi,
-    /// Its power goes, or comes back.
+    /// The machine loses or regains power.
     Power,
-    /// It is cut off from all others, or with those of the same mark from the rest.
+    /// The machine moves to this network partition, which is either shared or isolated.
     Side(u8),
-    /// The network is whole again, for everybody.
+    /// All network partitions end.
     Unite,
-    /// Its disk is slow, or quick again: a start takes long.
+    /// The disk becomes slow, or fast again. Processes take longer to start on a slow disk.
     Slow,
-    /// Its clock jumps.
+    /// The clock jumps by this many seconds.
     Clock(i32),
     /// etcd's data is lost, the ledger is not.
     LoseEtcd,
     /// The ledger is lost, etcd's data is not.
     LoseLedger,
-    /// Everything is new.
+    /// Both the etcd data and the ledger are lost.
     LoseAll,
-    /// Another machine in its place: with another name, another address, or both.
+    /// The machine is replaced, optionally with a new name, a new address or both.
     Replace { name: bool, address: bool },
-    /// It is set up anew, by mistake under the name of that machine.
+    /// The machine is wiped and mistakenly set up with the name of the machine at this index.
     Twin(u8),
-    /// Somebody orders a bootstrap.
+    /// The operator requests a bootstrap.
     Bootstrap,
-    /// Somebody asks it to take out the member at this place of the list; by force also one that answers.
+    /// The operator removes the member at this index of the list. With force, even a responding
+    /// member is removed.
     Remove(u8, bool),
-    /// Somebody orders it to go down, with the guards.
+    /// The operator requests an operation that takes the machine down.
     Order(Verb),
-    /// Somebody calls that off.
+    /// The operator cancels the pending operation.
     Cancel,
-    /// Somebody starts it from a medium that renews.
+    /// The operator boots the machine from an installer image that reinstalls and keeps data.
     Renew,
-    /// Somebody orders it to leave etcd.
+    /// The operator requests that the machine leave etcd.
     Leave,
-    /// Somebody orders its member's data to be set aside.
+    /// The operator requests that the member's data be set aside.
     Discard,
-    /// Another document is applied, that changes etcd's manifest.
+    /// The operator applies a config that changes the etcd manifest.
     Apply,
-    /// Another document is applied, that gives it another address; the last one stays there, or not.
+    /// The operator applies a config with a new address. If the flag is set, the old address stays
+    /// too.
     Move(bool),
-    /// Somebody does what its status says is next.
+    /// The operator follows the next step in the machine's status.
     Obey,
 }
 
@@ -147,19 +150,19 @@ const DRAWS: [(u16, Draw); 35] = [
     (1, |_| Obey),
 ];
 
-/// What happens to which machine.
+/// A machine index and the event that happens to that machine.
 pub(crate) type Step = (u8, Event);
 
-/// A whole story.
+/// The initial state and the events of one simulation run.
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule {
-    /// How many machines there are.
+    /// The number of machines.
     pub(crate) machines: u8,
-    /// Whether they are one cluster already when it begins.
+    /// Whether the machines already form a cluster at the start.
     pub(crate) formed: bool,
-    /// Whether they are of role `etcd`, and no control planes.
+    /// Whether the machines have role `etcd` instead of being control planes.
     pub(crate) apart: bool,
-    /// What happens before all faults end.
+    /// The events that happen before all faults end.
     pub(crate) steps: Vec<Step>,
 }
 
@@ -202,7 +205,7 @@ impl fmt::Display for Schedule {
     }
 }
 
-/// SplitMix64: small, and the same everywhere.
+/// A SplitMix64 generator, which is small and gives the same sequence on every platform.
 pub(crate) struct Random(u64);
 
 impl Random {

@@ -1,9 +1,9 @@
-//! The shortest story that still goes wrong in the same way.
+//! Shrinks a failing schedule to a short one that fails in the same way.
 
 use crate::schedule::Schedule;
 
-/// Leaves out steps, many at once and then one by one, and machines that none of the rest names, for
-/// as long as it still fails.
+/// Removes steps, first in large chunks and then one at a time, as long as the schedule still
+/// fails. Then removes machines that no remaining step uses.
 pub(crate) fn shrunk(found: &Schedule, fails: impl Fn(&Schedule) -> bool) -> Schedule {
     let mut best = found.clone();
     let mut length = best.steps.len().max(1);
@@ -20,7 +20,7 @@ pub(crate) fn shrunk(found: &Schedule, fails: impl Fn(&Schedule) -> bool) -> Sch
                 from += length
             }
         }
-        // Once more with single steps for as long as that takes anything away.
+        // Repeat with single steps until a pass removes nothing.
         if length == 1 && best.steps.len() == before {
             break;
         }

@@ -1,4 +1,4 @@
-//! All machines and their cluster, and one story about them.
+//! The simulated machines and their cluster, and the loop that runs a schedule.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,24 +9,25 @@ use crate::invariants::Breach;
 use crate::machine::Machine;
 use crate::schedule::{Event, Schedule, Step};
 
-/// Rounds in which all must be one cluster once faults have ended, per machine and for all.
+/// The number of rounds allowed for convergence after faults end: the rounds per machine, plus a
+/// fixed number.
 const ROUNDS: (usize, usize) = (20, 40);
 
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) machines: Vec<Machine>,
     pub(crate) cluster: Cluster,
-    /// The first rule that was broken.
+    /// The first invariant that was violated.
     breach: Option<Breach>,
-    /// What was done, where somebody wants to read it.
+    /// The trace of events and actions, if tracing is enabled.
     story: Option<Vec<String>>,
 }
 
-/// What has become of a schedule.
+/// The result of running a schedule.
 pub(crate) struct Outcome {
     pub(crate) breach: Option<Breach>,
     pub(crate) story: Vec<String>,
-    /// Rounds that it took after the last fault.
+    /// The number of rounds needed to converge after the last fault.
     pub(crate) rounds: usize,
 }
 
@@ -40,7 +41,7 @@ impl World {
         }
     }
 
-    /// That have found together with no fault at all.
+    /// Returns machines that have formed a cluster without any fault.
     fn formed(count: u8, apart: bool) -> Self {
         type Formed = BTreeMap<(u8, bool), World>;
         thread_local! {
@@ -58,7 +59,7 @@ impl World {
         world
     }
 
-    /// The whole story.
+    /// Runs the schedule, then ends all faults and waits for convergence.
     pub(crate) fn run(schedule: &Schedule, aloud: bool) -> Outcome {
         let mut world = if schedule.formed {
             Self::formed(schedule.machines, schedule.apart)
@@ -131,7 +132,7 @@ impl World {
 
     fn round(&mut self, obeying: bool) {
         for at in 0..self.machines.len() {
-            // What was shut down is turned on again in the end.
+            // Machines that were shut down are eventually powered on again.
             self.machines[at].power |= obeying;
             self.tick(at);
             self.maintenance_lock(at, false, None);
@@ -141,8 +142,8 @@ impl World {
         }
     }
 
-    /// All faults end, and whoever gives orders does what status says: then all become one cluster,
-    /// within so many rounds.
+    /// Ends all faults and lets the operator follow each machine's status. The machines must then
+    /// converge within a bounded number of rounds. Returns the number of rounds used.
     fn settle(&mut self) -> usize {
         self.told(|| "  faults end".to_owned());
         self.heal();
@@ -156,19 +157,19 @@ impl World {
             self.check();
         }
         if let Some(why) = self.unfinished() {
-            self.broken("never one cluster", || why);
+            self.broken("the machines never converge to one cluster", || why);
         }
         bound
     }
 
-    /// Only the first counts.
+    /// Records a violation. Only the first one is kept.
     pub(crate) fn broken(&mut self, rule: &'static str, how: impl FnOnce() -> String) {
         if self.breach.is_none() {
             self.breach = Some(Breach { rule, how: how() });
         }
     }
 
-    /// For whoever reads the story.
+    /// Adds a line to the trace, if tracing is enabled.
     pub(crate) fn told(&mut self, what: impl FnOnce() -> String) {
         if let Some(story) = &mut self.story {
             story.push(what());

@@ -1,5 +1,5 @@
-//! What the goldens and the conformance tests share.
-#![allow(dead_code, reason = "each test binary uses its part")]
+//! Helpers shared by the planner's integration tests.
+#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 use std::time::{Duration, SystemTime};
 
@@ -12,14 +12,15 @@ use machine_plan::files::RenderedFile;
 use machine_plan::render::{self, EtcdWish};
 use serde_json::Value;
 
-/// A config as the agent gets it: read and checked.
+/// Parses and validates a config, as the agent does.
 pub(crate) fn config(text: &str) -> MachineConfig {
     machine_config::read(text.as_bytes())
         .unwrap_or_else(|problems| panic!("{problems}"))
         .config
 }
 
-/// Secrets that are none: rendering objects only copies the CA's certificate and the token.
+/// Returns fake secrets. They suffice because rendering objects only copies the CA certificate and
+/// the token.
 pub(crate) fn secrets() -> ClusterSecrets {
     let authority = |name: &str| CaPair {
         certificate: format!("certificate of {name}\n"),
@@ -41,7 +42,8 @@ pub(crate) fn secrets() -> ClusterSecrets {
     }
 }
 
-/// A machine with the first address of its config's static ones, or a documentation address.
+/// Returns host facts with the config's first static address, or with a documentation address if it
+/// has none.
 pub(crate) fn facts(config: &MachineConfig) -> HostFacts {
     let fallback = "192.0.2.10".parse().unwrap();
     let interfaces = config.network().interfaces.iter();
@@ -61,14 +63,14 @@ pub(crate) fn facts(config: &MachineConfig) -> HostFacts {
     }
 }
 
-/// The first control-plane node of a cluster.
+/// Returns the etcd start mode of a cluster's first control plane.
 pub(crate) fn first_member(config: &MachineConfig) -> EtcdWish {
     EtcdWish::New {
         name: config.hostname().to_string(),
     }
 }
 
-/// Every file of the node.
+/// Renders every file of the node.
 pub(crate) fn files(config: &MachineConfig) -> Vec<RenderedFile> {
     let facts = facts(config);
     let mut files = render::host(config, None);
@@ -93,7 +95,7 @@ pub(crate) fn files(config: &MachineConfig) -> Vec<RenderedFile> {
     files
 }
 
-/// Every object of the cluster.
+/// Renders every Kubernetes object of the cluster.
 pub(crate) fn objects(config: &MachineConfig) -> Vec<Value> {
     let expires = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
     render::cluster_objects(config, &secrets(), Some(expires))

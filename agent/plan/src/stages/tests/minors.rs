@@ -1,4 +1,5 @@
-//! Programs that the cluster's Kubernetes does not take, and an API server with a new minor.
+//! Tests the Kubernetes version skew checks, and the health evidence for an API server with a new
+//! minor version.
 
 use machine_config::KubernetesVersion;
 

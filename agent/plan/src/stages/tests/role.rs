@@ -1,4 +1,5 @@
-//! Machines of role `etcd`, and control planes whose etcd is on such machines.
+//! Tests planning for dedicated etcd machines (role `etcd`) and for the control planes that use
+//! them.
 
 use machine_config::Role;
 
@@ -77,7 +78,7 @@ fn it_runs_etcd_and_nothing_of_kubernetes() {
         ["etcd/server", "etcd/peer", "etcd/healthcheck-client"]
     );
     let keys = desired.files().filter(|file| file.content.is_secret());
-    assert_eq!(keys.count(), 0, "no authority's key is a file");
+    assert_eq!(keys.count(), 0, "no CA private key may be written to a file");
     let etcd = desired.etcd.start.as_ref().unwrap();
     assert!(etcd.path == crate::render::ETCD_ARGUMENTS && desired.etcd.is_unit);
     assert!(
@@ -116,7 +117,7 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
         reason.contains("waiting for the bootstrap order"),
         "{reason}"
     );
-    assert!(next.starts_with("machinectl bootstrap, on exactly one machine of role etcd"));
+    assert!(next.starts_with("run machinectl bootstrap on exactly one machine of role etcd"));
     let others = [
         Stage::Host,
         Stage::Firewall,
@@ -133,7 +134,8 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
     for stage in others {
         assert_eq!(waits.verdict(stage), Some(&Verdict::Settled), "{stage:?}");
     }
-    // Whoever is silent may be a cluster: it is told, and nothing is begun.
+    // An unreachable member may belong to an existing cluster, so the machine reports the error and
+    // does not bootstrap.
     observed.etcd.members = Probe::Unreadable("10.0.2.22: no route".to_owned());
     let (reason, _) = blocked(&plan(&desired, &observed, NOW), Stage::Etcd);
     assert!(reason.contains("10.0.2.22: no route"), "{reason}");
@@ -141,11 +143,11 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
     listed_elsewhere.orders.bootstrap_done = true;
     let (reason, _) = blocked(&plan(&desired, &listed_elsewhere, NOW), Stage::Etcd);
     assert!(
-        reason.contains("will not start a second cluster"),
+        reason.contains("will not bootstrap a second cluster"),
         "{reason}"
     );
 
-    // While it founds a cluster nobody else is asked.
+    // No other members are queried while the machine bootstraps a cluster.
     (observed.orders.bootstrap_ordered, observed.etcd.members) = (true, Probe::Absent);
     let started = settled(&desired, &mut observed);
     let unit = observed
@@ -155,13 +157,13 @@ fn it_begins_by_order_alone_and_is_done_when_its_member_serves() {
         .and_then(Probe::seen);
     assert_eq!(unit.map(|unit| unit.active_state.as_str()), Some("active"));
     let (reason, _) = blocked(&started, Stage::Cluster);
-    assert_eq!(reason, "etcd does not serve yet");
+    assert_eq!(reason, "etcd is not serving requests yet");
     observed.etcd.data = Probe::Seen(());
     observed.etcd.members = Probe::Seen(vec![member(false)]);
     settled(&desired, &mut observed);
     assert!(
         observed.orders.bootstrap_ordered,
-        "it is listed, and does not serve"
+        "the bootstrap must stay pending while the member is listed but not serving"
     );
     observed.etcd.members = Probe::Seen(vec![member(true)]);
     let end = settled(&desired, &mut observed);
@@ -196,7 +198,7 @@ fn it_joins_where_its_document_says_that_others_are() {
         peer_url: OWN.to_owned(),
     };
     assert_eq!(actions, &[join]);
-    // It was a member, and its disk is gone: taken out first.
+    // The machine was a member and has lost its disk, so its old member is removed first.
     let third = Member {
         id: MemberId(9),
         name: "etcd3".to_owned(),
@@ -237,18 +239,18 @@ fn a_control_plane_asks_members_on_machines_of_their_own() {
     };
     let nothing = Observed::default();
     let Verdict::Blocked { next_step, .. } = etcd(&apart, &nothing) else {
-        panic!("an API server would make a cluster nobody ordered")
+        panic!("starting the API server would create a cluster without a bootstrap request")
     };
-    assert!(next_step.unwrap().starts_with("machinectl bootstrap"));
+    assert!(next_step.unwrap().starts_with("if this is a new cluster, run machinectl bootstrap"));
     let mut ordered = Observed::default();
     ordered.orders.bootstrap_ordered = true;
     let Verdict::Blocked {
         reason, next_step, ..
     } = etcd(&apart, &ordered)
     else {
-        panic!("it would end again and again")
+        panic!("the API server would crash repeatedly without etcd")
     };
-    let told = "no member of etcd listens at 10.0.2.21, 10.0.2.22, fd00::23";
+    let told = "no etcd member is listening at 10.0.2.21, 10.0.2.22, fd00::23";
     assert!(reason.starts_with(told) && next_step.is_none(), "{reason}");
     let mut listens = ordered.clone();
     listens.etcd.listens = Probe::Seen(());
@@ -260,7 +262,8 @@ fn a_control_plane_asks_members_on_machines_of_their_own() {
     for observed in [&listens, &answered, &begun] {
         assert_eq!(etcd(&apart, observed), Verdict::Settled);
     }
-    // After a power cut of all at once nobody answers, and nobody is held back.
+    // After all machines lose power at once, no member responds. This must not block a control
+    // plane that has run before.
     let rebooted = desired(APART, &["10.0.2.31"]);
     assert_eq!(etcd(&rebooted, &nothing), Verdict::Settled);
 }
@@ -271,8 +274,8 @@ fn an_etcd_machine_is_not_settled_before_a_member_answers() {
     let mut silent = Observed::default();
     silent.etcd.members = Probe::Unreadable("no answer".to_owned());
     let members = |desired: &Desired| verdict(Stage::Members, desired, &silent, 0).unwrap();
-    let waits = Verdict::wait("no member of etcd answers yet: no answer");
+    let waits = Verdict::wait("no etcd member is responding yet: no answer");
     assert_eq!(members(&machine), waits);
-    // A control plane's API server says so.
+    // On a control plane, the API server's health already shows that etcd is down.
     assert_eq!(members(&desired(APART, &[])), Verdict::Settled);
 }

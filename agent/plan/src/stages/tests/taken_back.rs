@@ -1,4 +1,5 @@
-//! What a config no longer names is taken back: every setting is in effect once, and then left out again.
+//! Tests that removing a setting from the config reverts its effects. Every setting is applied and
+//! then removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::until_boot::{Booted, until_boot};
 #[path = "../../../../config/tests/refusals/settings.rs"]
 mod settings;
 
-/// Documents that have every setting between them.
+/// Config documents that together use every setting.
 const DOCUMENTS: &[&str] = &[
     include_str!("../../../../config/tests/documents/accepted/company.yaml"),
     include_str!("../../../../config/tests/documents/accepted/control-planes.yaml"),
@@ -33,7 +34,7 @@ const DOCUMENTS: &[&str] = &[
     include_str!("../../../../config/tests/documents/accepted/the-rest.yaml"),
 ];
 
-/// Who the machine is: never left out, or refused where it is another.
+/// The settings that identify the machine. They are either required or cannot be changed.
 const IDENTITY: [&str; 11] = [
     "apiVersion",
     "kind",
@@ -48,19 +49,20 @@ const IDENTITY: [&str; 11] = [
     "cluster.etcd.external",
 ];
 
-/// Files that nobody reads any more, and that go with the boot.
+/// Directories whose leftover files are allowed. They are no longer used and disappear at the next
+/// reboot.
 const UNREAD: [&str; 2] = [
-    // An API server that takes its turn later still does.
+    // An API server that is still waiting for the maintenance lock to restart reads these files.
     "/etc/kubernetes/files/",
-    // `until_boot` says so.
+    // `until_boot` reports that this change needs a reboot.
     "/etc/haproxy/",
 ];
 
-/// A machine, as far as a config changes it.
+/// The parts of a machine's state that a config can change.
 #[derive(Default)]
 struct Machine {
     observed: Observed,
-    /// What its agent does not look at.
+    /// Files that exist but that the agent does not observe.
     unseen: BTreeMap<String, Probe<FileSeen>>,
     links: BTreeSet<String>,
     objects: BTreeSet<String>,
@@ -78,7 +80,7 @@ impl Machine {
         }
     }
 
-    /// Looks and acts as the agent does, until nothing changes.
+    /// Plans and executes actions as the agent does, until no action is left.
     fn settle(&mut self, desired: &Desired) -> Plan {
         let wanted: BTreeSet<_> = desired.files().map(|file| file.path.as_str()).collect();
         let mut all = std::mem::take(&mut self.observed.host.files);
@@ -108,7 +110,7 @@ impl Machine {
                 execute(desired, &mut self.observed, action);
             }
         }
-        panic!("it never settles");
+        panic!("the plan never settles");
     }
 
     fn note(&mut self, action: &Action) {
@@ -134,13 +136,13 @@ impl Machine {
         }
     }
 
-    /// All that a person could find on it.
+    /// Returns the files, node labels, annotations, taints, links and objects that exist.
     fn has(&self) -> BTreeSet<String> {
         let files = self.observed.host.files.iter().chain(&self.unseen);
         let files = files.filter(|(path, seen)| {
             **seen != Probe::Absent && !UNREAD.iter().any(|folder| path.starts_with(folder))
         });
-        let node = self.observed.kube.node.seen().expect("it has a node");
+        let node = self.observed.kube.node.seen().expect("the node is registered");
         let marks = node.labels.keys().chain(node.annotations.keys());
         let marks = marks.map(|key| format!("node's {key}"));
         let taints = node.taints.iter().map(|taint| format!("taint {taint:?}"));
@@ -155,7 +157,7 @@ impl Machine {
     }
 }
 
-/// Whether the agent finds it without a config that wants it.
+/// Whether the agent observes this path even if the config does not ask for the file.
 fn is_ours(path: &str) -> bool {
     OURS.iter().any(|shape| match shape.split_once('*') {
         Some((before, after)) => {
@@ -167,7 +169,7 @@ fn is_ours(path: &str) -> bool {
     })
 }
 
-/// Only who the machine is.
+/// Returns the document with only the settings in `IDENTITY`.
 fn bare(part: &Value, path: &str) -> Option<Value> {
     if IDENTITY.contains(&path) {
         return Some(part.clone());
@@ -182,7 +184,7 @@ fn bare(part: &Value, path: &str) -> Option<Value> {
     (!fields.is_empty()).then(|| fields.into())
 }
 
-/// The settings that a document has.
+/// Adds the path of every setting in the document to `all`.
 fn named(part: &Value, path: &str, all: &mut BTreeSet<String>) {
     all.insert(path.to_owned());
     match part {
@@ -207,7 +209,7 @@ fn desired(config: &MachineConfig) -> Desired {
     Desired::new(config, &bundle.secrets.unwrap(), &facts, None, None)
 }
 
-/// What the kernel keeps, as a machine's status says.
+/// Settings whose effects last until the next reboot, as the machine's status reports.
 const UNTIL_BOOT: [&str; 7] = [
     "cluster.apiServer.certSANs",
     "cluster.nodeLoadBalancer",
@@ -250,7 +252,7 @@ fn what_a_config_no_longer_names_is_taken_back() {
         assert!(end.settled(), "{end:?}");
         left.extend(once.has().difference(&never.has()).cloned());
     }
-    // Others' objects would go with it.
+    // Namespaces are kept, because deleting one would also delete other people's objects.
     left.retain(|what| !what.starts_with("Namespace "));
     assert!(left.is_empty(), "{left:#?}");
     assert_eq!(until, UNTIL_BOOT.into());
@@ -258,7 +260,7 @@ fn what_a_config_no_longer_names_is_taken_back() {
     for setting in settings::settings().iter().filter(|one| !never(one)) {
         assert!(
             all.contains(setting),
-            "{setting} is in none of the documents"
+            "no test document uses {setting}"
         );
     }
 }

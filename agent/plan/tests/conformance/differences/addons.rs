@@ -1,4 +1,4 @@
-//! Of CoreDNS and kube-proxy.
+//! Intended differences from kubeadm in CoreDNS and kube-proxy.
 
 use super::{Difference, REPLACEABLE};
 
@@ -13,7 +13,7 @@ pub(crate) const EVERY: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "kube-proxy reads its configuration when it starts: with another one there are other pods",
+        reason: "kube-proxy reads its configuration only at startup, so a changed configuration must replace the pods",
         files: &["DaemonSet/kube-system/kube-proxy"],
         fields: &[(
             "spec.template.metadata.annotations.machined/configuration",
@@ -22,8 +22,7 @@ pub(crate) const EVERY: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "kubeadm keeps a changed Corefile by comparing it when it upgrades; \
-            these objects say themselves that they are people's to change",
+        reason: "kubeadm detects an edited Corefile by comparing it during an upgrade; here an annotation marks the objects that users may edit",
         files: &[
             "ConfigMap/kube-system/coredns",
             "Service/kube-system/kube-dns",
@@ -31,7 +30,7 @@ pub(crate) const EVERY: &[Difference] = &[
         fields: &[("metadata.annotations.machined/if-changed", "", "keep")],
     },
     Difference {
-        reason: "who applies no field of an object does not own it by server-side apply",
+        reason: "server-side apply records ownership of an object only if at least one field is applied",
         files: &[
             "ServiceAccount/kube-system/coredns",
             "ServiceAccount/kube-system/kube-proxy",
@@ -41,14 +40,14 @@ pub(crate) const EVERY: &[Difference] = &[
 ];
 
 pub(crate) const UNTIL_1_36: &[Difference] = &[Difference {
-    reason: "the same as unset, and said plainly, as kubeadm itself does from 1.37",
+    reason: "sets the default explicitly, as kubeadm does since 1.37",
     files: &["ConfigMap/kube-system/kube-proxy"],
     fields: &[("data.config.conf.mode", "", "iptables")],
 }];
 
 pub(crate) const V1_20: &[Difference] = &[
     Difference {
-        reason: "the same to every runtime, and the only spelling that Pod Security accepts",
+        reason: "all runtimes treat both spellings alike, and Pod Security accepts only this one",
         files: &["Deployment/kube-system/coredns"],
         fields: &[(
             "spec.template.spec.containers[coredns].securityContext.capabilities.drop[0]",
@@ -57,7 +56,7 @@ pub(crate) const V1_20: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "a label nothing selects by, as later versions of kubeadm have it",
+        reason: "nothing selects by this label, and the value matches later versions of kubeadm",
         files: &["Service/kube-system/kube-dns"],
         fields: &[("metadata.labels.kubernetes.io/name", "KubeDNS", "CoreDNS")],
     },
@@ -65,7 +64,7 @@ pub(crate) const V1_20: &[Difference] = &[
 
 pub(crate) const SINCE_1_35: &[Difference] = &[
     Difference {
-        reason: "the same: the second toleration is of every taint",
+        reason: "equivalent, because the second toleration matches every taint",
         files: &["DaemonSet/kube-system/kube-proxy"],
         fields: &[
             (
@@ -77,7 +76,7 @@ pub(crate) const SINCE_1_35: &[Difference] = &[
         ],
     },
     Difference {
-        reason: "probes have the same ports by their numbers, as in every version",
+        reason: "the probes refer to the same ports by number, as they do in every version",
         files: &["Deployment/kube-system/coredns"],
         fields: &[
             (

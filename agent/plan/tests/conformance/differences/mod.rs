@@ -1,4 +1,4 @@
-//! Where what we render differs from kubeadm on purpose, and why.
+//! The intended differences between our rendered output and kubeadm's, each with its reason.
 
 pub(crate) mod addons;
 mod since_1_35;
@@ -10,10 +10,10 @@ pub(crate) use v1_20::V1_20;
 /// Fields that differ for one reason.
 pub(crate) struct Difference {
     pub(crate) reason: &'static str,
-    /// The files and objects that they are in, each of them in all.
+    /// The files and objects that differ. Every field must differ in all of them.
     pub(crate) files: &'static [&'static str],
-    /// Path, kubeadm's value, ours. No value: `""`; any: `*`. `{}` stands for the file's first word, and
-    /// `{version}` for the version.
+    /// The path, kubeadm's value and our value. `""` means unset and `*` means any value. `{}` is
+    /// replaced by the first word of the file name, and `{version}` by the Kubernetes version.
     pub(crate) fields: &'static [(&'static str, &'static str, &'static str)],
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Row {
 
 impl Difference {
     pub(crate) fn rows(&self, version: &str) -> Vec<Row> {
-        assert!(self.reason.len() > 20, "{}: say why", self.reason);
+        assert!(self.reason.len() > 20, "the reason is too short to explain the difference: {}", self.reason);
         let mut rows = Vec::new();
         for file in self.files {
             let component = file.split(' ').next().unwrap();
@@ -43,7 +43,7 @@ impl Difference {
 }
 
 impl Row {
-    /// Whether it is about this field with kubeadm's value and ours.
+    /// Whether this row matches the file, the field path and both values (kubeadm's and ours).
     pub(crate) fn explains(&self, file: &str, path: &str, values: [Option<&str>; 2]) -> bool {
         let is = |(row, value): (&String, Option<&str>)| match row.as_str() {
             "*" => value.is_some(),
@@ -77,15 +77,13 @@ const EVERY_POD: &[&str] = &[
 ];
 const EVERY_ETCD: &[&str] = &["etcd", "etcd from a registry"];
 
-const FLEXVOLUMES: &str = "/usr is read-only, so flexvolume drivers cannot be put below it";
-const TAINTS: &str = "kubeadm says it in a whole init, not in the phase alone; from the first moment no pod may \
-    land on a control plane";
-const REPLACEABLE: &str = "the mark that kubeadm may replace the configuration at its next upgrade; it is the \
-    agent's to change";
-const CIS: &str = "CIS' benchmark asks for it, and it costs nothing";
+const FLEXVOLUMES: &str = "/usr is read-only, so flexvolume drivers cannot be installed there";
+const TAINTS: &str = "kubeadm sets the taint in a full init but not in this phase alone; no pod may ever be scheduled on a new control plane before it is tainted";
+const REPLACEABLE: &str = "this annotation lets kubeadm replace the configuration at its next upgrade, but the agent manages the configuration";
+const CIS: &str = "the CIS benchmark requires it, and it has no drawback";
 const IMAGE: &str = "the pod runs the OS image's own verified binary from the host's /usr";
 
-/// In the ConfigMap of all kubelets, whose name has changed.
+/// The cipher suites in the kubelet ConfigMap, whose name depends on the version.
 const KUBELETS_SUITES: &[(&str, &str, &str)] = &[
     ("data.kubelet.tlsCipherSuites[0]", "", "*"),
     ("data.kubelet.tlsCipherSuites[1]", "", "*"),
@@ -95,7 +93,7 @@ const KUBELETS_SUITES: &[(&str, &str, &str)] = &[
     ("data.kubelet.tlsCipherSuites[5]", "", "*"),
 ];
 
-/// In every version.
+/// Differences in every Kubernetes version.
 pub(crate) const EVERY: &[Difference] = &[
     Difference {
         reason: CIS,
@@ -127,7 +125,7 @@ pub(crate) const EVERY: &[Difference] = &[
         ],
     },
     Difference {
-        reason: "an upgraded kubelet must not take an unchanged manifest for a new pod",
+        reason: "an upgraded kubelet must not treat an unchanged manifest as a new pod",
         files: EVERY_POD,
         fields: &[("metadata.uid", "", "*")],
     },
@@ -160,7 +158,7 @@ pub(crate) const EVERY: &[Difference] = &[
         ],
     },
     Difference {
-        reason: "the image comes with the OS and is in no registry",
+        reason: "the image ships with the OS and is not in any registry",
         files: PODS,
         fields: &[(
             "spec.containers[{}].imagePullPolicy",
@@ -169,7 +167,7 @@ pub(crate) const EVERY: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "the OS image's binaries and libraries, verified and read-only",
+        reason: "mounts the OS image's binaries and libraries, which are verified and read-only",
         files: PODS,
         fields: &[
             (
@@ -194,7 +192,7 @@ pub(crate) const EVERY: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "the config says which address is the node's; the kubelet would guess",
+        reason: "the config determines the node's address, which the kubelet would otherwise guess",
         files: &["kubelet flags"],
         fields: &[("[node-ip]", "", "192.0.2.10")],
     },
@@ -204,13 +202,13 @@ pub(crate) const EVERY: &[Difference] = &[
         fields: &[("volumePluginDir", "", "/var/lib/kubelet/volumeplugins")],
     },
     Difference {
-        reason: "as kubeadm does where systemd-resolved runs; where it was run there is none",
+        reason: "kubeadm does the same if systemd-resolved runs, but it did not run where the fixtures were recorded",
         files: &["kubelet"],
         fields: &[("resolvConf", "", "/run/systemd/resolve/resolv.conf")],
     },
 ];
 
-/// While the controller manager knows flexvolumes.
+/// Differences in the versions whose controller manager supports flexvolumes.
 pub(crate) const UNTIL_1_35: &[Difference] = &[Difference {
     reason: FLEXVOLUMES,
     files: &[

@@ -1,14 +1,14 @@
-//! From kubeadm 1.35 and later.
+//! Intended differences from kubeadm 1.35 and later.
 
 use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELETS_SUITES, REPLACEABLE, TAINTS};
 
 const GRACE: &str =
-    "pods end in order when a machine goes down, the control plane and the network last";
+    "pods stop gracefully when a machine shuts down, with control plane and network pods last";
 const CGROUPS: &str =
-    "the kubelet's default from 1.35, said plainly: older kubelets of the cluster do the same";
+    "sets the kubelet's default since 1.35 explicitly, so that older kubelets in the cluster behave the same";
 
 const LEARNERS: &str =
-    "a member without a vote is not ready, and kubelet would end a learner that waits for its own";
+    "an etcd learner is not ready, so the kubelet would kill it while it waits for promotion";
 
 pub(crate) const SINCE_1_35: &[Difference] = &[
     Difference {
@@ -79,7 +79,7 @@ pub(crate) const SINCE_1_35: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "a control plane that joins by kubeadm makes keys like ours",
+        reason: "a control plane that joins with kubeadm must generate the same type of keys as ours",
         files: &["ConfigMap/kube-system/kubeadm-config"],
         fields: &[(
             "data.ClusterConfiguration.encryptionAlgorithm",
@@ -88,7 +88,7 @@ pub(crate) const SINCE_1_35: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "kubeadm's defaults, which it takes where nothing is said",
+        reason: "these are kubeadm's defaults, which it uses if the fields are unset",
         files: &["ConfigMap/kube-system/kubeadm-config"],
         fields: &[
             (
@@ -104,14 +104,12 @@ pub(crate) const SINCE_1_35: &[Difference] = &[
         ],
     },
     Difference {
-        reason: "control planes have their authorities from their documents; keys of authorities are not put \
-            into the cluster",
+        reason: "control planes get their CAs from their config documents, so CA private keys are not stored in the cluster",
         files: &["Secret/kube-system/kubeadm-certs"],
         fields: &[("(object)", "present", "")],
     },
     Difference {
-        reason: "the built-in network makes routes to the pods of all nodes, of which a kubelet may read its own \
-            alone from 1.32",
+        reason: "the built-in network adds routes to the pods of all nodes, but since 1.32 a kubelet may read only its own node",
         files: &[
             "ClusterRole//machined:read-nodes",
             "ClusterRoleBinding//machined:read-nodes",

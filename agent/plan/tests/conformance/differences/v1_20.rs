@@ -1,9 +1,8 @@
-//! From kubeadm 1.20 alone.
+//! Intended differences that apply only to kubeadm 1.20.
 
 use super::{CIS, Difference, EVERY_ETCD, FLEXVOLUMES, KUBELETS_SUITES, REPLACEABLE, TAINTS};
 
-const ETCD_RUNS: &str = "flags and probes follow the etcd that runs, the OS image's own, which knows them; \
-    they find corruption and keep watch caches fresh";
+const ETCD_RUNS: &str = "flags and probes match the newer etcd in the OS image; they detect corruption and keep watch caches fresh";
 
 pub(crate) const V1_20: &[Difference] = &[
     Difference {
@@ -12,9 +11,9 @@ pub(crate) const V1_20: &[Difference] = &[
         fields: KUBELETS_SUITES,
     },
     Difference {
-        reason: "kubelets refuse the pod for good while the API does not know the storage of a node that has \
-            just registered (kubernetes issue 99305); kubeadm's later patch releases of 1.20 and 1.21 leave \
-            it out as well",
+        reason: "the kubelet rejects the pod permanently if the API does not yet know the storage of a \
+         newly registered node (Kubernetes issue 99305); later patch releases of kubeadm 1.20 and \
+         1.21 also omit the request",
         files: EVERY_ETCD,
         fields: &[(
             "spec.containers[etcd].resources.requests.ephemeral-storage",
@@ -93,19 +92,17 @@ pub(crate) const V1_20: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "systemd owns the cgroup tree here, and containerd is told the same; kubeadm 1.20 asks Docker \
-            only",
+        reason: "systemd owns the cgroup tree, and containerd is configured to match; kubeadm 1.20 detects the driver only for Docker",
         files: &["kubelet"],
         fields: &[("cgroupDriver", "", "systemd")],
     },
     Difference {
-        reason: "as kubeadm itself does from 1.22: nodes of one cluster should agree",
+        reason: "kubeadm does the same since 1.22, because all nodes of a cluster should use the same driver",
         files: &["ConfigMap/kube-system/kubelet-config-1.20"],
         fields: &[("data.kubelet.cgroupDriver", "", "systemd")],
     },
     Difference {
-        reason: "image garbage collection must not take the sandbox image, which is in no registry; kubeadm \
-            says it for Docker only until 1.21",
+        reason: "image garbage collection must not delete the sandbox image, which is not in any registry; until 1.21 kubeadm sets this flag only for Docker",
         files: &["kubelet flags"],
         fields: &[(
             "[pod-infra-container-image]",
@@ -132,20 +129,17 @@ pub(crate) const V1_20: &[Difference] = &[
         )],
     },
     Difference {
-        reason: "gone with 1.22; every control-plane node would have to write the one field, and kubeadm 1.20 \
-            finds the endpoints in the pods' annotations",
+        reason: "removed in 1.22; every control plane would have to write the same field, and kubeadm 1.20 finds the endpoints in the pods' annotations",
         files: &["ConfigMap/kube-system/kubeadm-config"],
         fields: &[("data.ClusterStatus", "*", "")],
     },
     Difference {
-        reason: "kubeadm has it from 1.37; an API server's client certificate without a group needs it, and it \
-            must be there before such a certificate is used",
+        reason: "kubeadm creates it since 1.37; an API server client certificate without a group needs the binding, which must exist before such a certificate is used",
         files: &["ClusterRoleBinding//kubeadm:apiserver-kubelet-client"],
         fields: &[("(object)", "", "present")],
     },
     Difference {
-        reason: "kubeadm makes them when certificates are uploaded and when it marks its node, of which it did \
-            neither here",
+        reason: "kubeadm creates these objects when it uploads certificates and marks its node, and it did neither when the fixtures were recorded",
         files: &[
             "Node//cp1",
             "Role/kube-system/kubeadm:kubeadm-certs",

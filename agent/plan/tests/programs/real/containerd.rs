@@ -1,4 +1,5 @@
-//! containerd itself, in a network that has nothing but the mirrors.
+//! Tests the rendered containerd configuration with a real containerd, in a network namespace that
+//! contains only mock mirrors.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -15,7 +16,7 @@ use tempfile::TempDir;
 use super::{configs, program, support, takes};
 
 const REGISTRIES: &str = "/etc/containerd/certs.d";
-/// Whom it is to them.
+/// The directory with the certificates and keys for registries.
 const CLIENTS: &str = "/etc/containerd/registries";
 
 const MIRRORS: &str = "\
@@ -39,7 +40,8 @@ cluster:
   kubernetesVersion: VERSION
 ";
 
-/// Writes what is rendered for containerd below this folder, which takes the place of the machine's own.
+/// Writes the rendered containerd files below `folder`, which stands in for the machine's root
+/// directory.
 fn write(folder: &Path, files: &[RenderedFile], edit: impl Fn(&str) -> String) -> PathBuf {
     let inside = |path: &str| folder.join(path.trim_start_matches('/'));
     for file in files
@@ -62,7 +64,7 @@ fn write(folder: &Path, files: &[RenderedFile], edit: impl Fn(&str) -> String) -
     inside("/etc/containerd/config.toml")
 }
 
-/// A key that it does not know is passed over with a warning, and what it was to say is lost.
+/// containerd only logs a warning for an unknown key, so the setting would be lost unnoticed.
 #[test]
 fn containerd_knows_every_key_of_its_configuration() {
     let nodes = configs().into_iter();
@@ -82,14 +84,15 @@ fn containerd_knows_every_key_of_its_configuration() {
     }
 }
 
-/// What configs are judged by is what this containerd has.
+/// Config validation uses this table, so it must match the settings of the shipped containerd.
 #[test]
 fn the_table_of_containerds_settings_is_its_own() {
     fn below(way: &str, value: &toml::Value, found: &mut BTreeSet<String>) {
         let kind = match value {
             toml::Value::Table(fields) => {
                 for (name, value) in fields {
-                    // Names that others may have, too, and settings that are a runtime's own.
+                    // Users choose the names of runtimes and stream processors, and each runtime
+                    // defines its own options.
                     let any = way.ends_with("/runtimes") || way == "stream_processors";
                     let name = if any { "*" } else { name };
                     if way.ends_with("/runtimes/*") && name == "options" {
@@ -122,10 +125,11 @@ fn the_table_of_containerds_settings_is_its_own() {
         std::fs::write(path, &text).unwrap();
     }
     let known = std::fs::read_to_string(path).unwrap();
-    assert_eq!(known, text, "UPDATE=1 writes the table anew");
+    assert_eq!(known, text, "run with UPDATE=1 to regenerate the table");
 }
 
-/// Answers "not found" wherever it is asked, and tells who was asked: `127.0.0.2:5000/cache/v2/…`.
+/// Starts a mock mirror that responds with 404 and reports the host and path of each request, such
+/// as `127.0.0.2:5000/cache/v2/…`.
 fn mirrors() -> std::sync::mpsc::Receiver<String> {
     let listener = TcpListener::bind("0.0.0.0:5000").unwrap();
     let (tell, told) = channel();
@@ -145,7 +149,8 @@ fn mirrors() -> std::sync::mpsc::Receiver<String> {
     told
 }
 
-/// The same file with each endpoint's host become an address of this machine: 127.0.0.2, 127.0.0.3 and so on.
+/// Replaces the host of each endpoint in the file with a loopback address: 127.0.0.2, 127.0.0.3 and
+/// so on.
 fn at_home(text: &str) -> String {
     let mut next = 1;
     let lines = text.lines().map(|line| {
@@ -160,28 +165,28 @@ fn at_home(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// A network of its own, for threads and programs that are started from here on.
+/// Enters a new network namespace. Threads and processes started afterwards inherit it.
 pub(super) fn alone() {
-    unshare(CloneFlags::CLONE_NEWNET).expect("make a network namespace: run as root");
+    unshare(CloneFlags::CLONE_NEWNET).expect("cannot create a network namespace: run as root");
     let up = Command::new("ip")
         .args(["link", "set", "lo", "up"])
         .status();
     assert!(up.unwrap().success());
 }
 
-/// One that runs, with what is rendered for it.
+/// A running containerd that uses the rendered configuration.
 pub(super) struct Containerd {
     daemon: Child,
     scratch: TempDir,
 }
 
 impl Containerd {
-    /// `edit`: what is changed of each file.
+    /// Starts containerd. `edit` transforms each rendered file before it is written.
     pub(super) fn start(files: &[RenderedFile], edit: impl Fn(&str) -> String) -> Self {
         let scratch = tempfile::tempdir().unwrap();
         let written = write(scratch.path(), files, edit);
         let socket = scratch.path().join("socket");
-        // It never outlives the test, however that one ends.
+        // containerd is killed when the test exits, even if the test crashes.
         let mut daemon = Command::new("setpriv");
         daemon.args(["--pdeathsig", "KILL"]);
         daemon.arg(program("containerd").get_program());
@@ -200,7 +205,8 @@ impl Containerd {
         Self { daemon, scratch }
     }
 
-    /// Nobody has the image; what is said of that.
+    /// Pulls an image that no registry has, asserts that the pull fails, and returns the error
+    /// output.
     pub(super) fn misses(&self, image: &str, environment: &[(String, String)]) -> String {
         let registries = self.scratch.path().join(REGISTRIES.trim_start_matches('/'));
         let mut pull = program("ctr");

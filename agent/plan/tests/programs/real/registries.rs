@@ -1,4 +1,5 @@
-//! Registries that want to know who asks, and those behind a proxy, asked by containerd's own client.
+//! Tests containerd's client against mock registries that use a private CA or mutual TLS, and
+//! against a mock proxy.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -20,10 +21,12 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use super::containerd::{Containerd, alone};
 use super::{find, support};
 
-/// containerd believes anybody on loopback's own addresses.
+/// A non-loopback network, because containerd skips certificate verification for loopback
+/// addresses.
 const NETWORK: &str = "10.9.9.0/24";
 
-/// A registry with an authority of its own, one whose authority the whole machine trusts, and a proxy.
+/// The addresses of a registry with its own configured CA, a registry whose CA the whole machine
+/// trusts, and a proxy.
 const OWN: &str = "10.9.9.5:5443";
 const TRUSTED: &str = "10.9.9.6:5443";
 const PROXY: &str = "127.0.0.7:3128";
@@ -69,7 +72,8 @@ fn first_line(stream: impl Read) -> String {
     format!("{first} {user}").trim().to_owned()
 }
 
-/// Answers "not found" to whom the authority knows, and tells who that was and what was asked.
+/// Starts a mock registry that responds with 404 and reports the client certificate's name and the
+/// request line. Only `MTLS_REGISTRY` requires a client certificate.
 fn registry(at: &'static str, authority: &Authority) -> Receiver<String> {
     let mut roots = RootCertStore::empty();
     let root = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes());
@@ -103,7 +107,7 @@ fn registry(at: &'static str, authority: &Authority) -> Receiver<String> {
     told
 }
 
-/// Leads nowhere, and tells whereto it was to.
+/// Starts a mock proxy that responds with 502 and reports the request line and credentials.
 fn proxy() -> Receiver<String> {
     let listener = TcpListener::bind(PROXY).unwrap();
     let (tell, told) = channel();
@@ -148,7 +152,7 @@ fn nodes_say_who_they_are_and_know_whom_they_ask() {
     let files: Vec<_> = desired.files().cloned().collect();
     let containerd = Containerd::start(&files, str::to_owned);
 
-    // As its unit does, and as the machine's own folder of authorities has it.
+    // Reproduces the environment of the containerd unit and the machine's directory of trusted CAs.
     let variables = find(&files, "/proxy.env").unwrap().lines();
     let variables = variables.filter_map(|line| line.split_once('='));
     let mut environment: Vec<_> = variables
@@ -170,7 +174,7 @@ fn nodes_say_who_they_are_and_know_whom_they_ask() {
     let said = containerd.misses(&image, &environment);
     assert!(
         said.contains("certificate"),
-        "it is trusted by nobody: {said}"
+        "the CA must not be trusted yet: {said}"
     );
     environment.push(folder(authorities.path()));
     containerd.misses(&image, &environment);
