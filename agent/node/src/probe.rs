@@ -117,14 +117,15 @@ mod tests {
         let (says, said) = oneshot::channel();
         let slow = async { said.await.unwrap_or(Probe::Absent) };
         assert_eq!(standing.ask(slow, |_| true).await, None);
-        // It is not asked again: this would answer at once.
+        // No new probe starts while one is pending. This probe would return immediately.
         assert_eq!(ask(Probe::Seen(1)).await, None);
         says.send(Probe::Seen(2)).unwrap();
         tokio::task::yield_now().await;
         assert_eq!(ask(Probe::Seen(1)).await, Some(Probe::Seen(2)));
         assert_eq!(ask(Probe::Seen(3)).await, Some(Probe::Seen(3)));
 
-        // What was said counts until it is as old as a look would have waited, where it may.
+        // The last result is reused until it is as old as the probe timeout, if the caller allows
+        // reuse.
         let (says, said) = oneshot::channel();
         let slow = async { said.await.unwrap_or(Probe::Absent) };
         assert_eq!(standing.ask(slow, |_| true).await, Some(Probe::Seen(3)));
@@ -133,11 +134,11 @@ mod tests {
         tokio::time::sleep(PROBE * 9 / 10).await;
         says.send(Probe::Seen(4)).unwrap();
         tokio::task::yield_now().await;
-        // An answer that nobody came for in time is none.
+        // A result that is collected too late is discarded.
         tokio::time::sleep(PROBE).await;
         assert_eq!(ask(Probe::Seen(5)).await, Some(Probe::Seen(5)));
         assert_eq!(standing.ask(never(), |_| true).await, Some(Probe::Seen(5)));
         tokio::time::sleep(PROBE - STANDING * 2).await;
-        assert_eq!(standing.ask(never(), |_| true).await, None, "too old");
+        assert_eq!(standing.ask(never(), |_| true).await, None, "the last result is too old to reuse");
     }
 }

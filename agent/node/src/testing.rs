@@ -1,10 +1,10 @@
-//! What tests against real processes share. Nothing here sleeps to get in step:
-//! waits are for something, and have a deadline.
+//! Shared helpers for tests that run real processes. The helpers never synchronize by sleeping:
+//! every wait is for a condition and has a deadline.
 
 #![allow(
     clippy::unwrap_used,
     missing_docs,
-    reason = "for tests alone, which say what fails by failing"
+    reason = "test-only code, in which a panic is the way to report a failure"
 )]
 
 pub mod api_server;
@@ -36,13 +36,15 @@ use rand::RngExt;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::json;
 
-/// The Kubernetes that the tests are about: that of the programs beside them, which may be an older minor.
+/// Returns the Kubernetes version under test. It matches the Kubernetes binaries that the tests
+/// run, which may be an older minor version.
 pub fn kubernetes_version() -> String {
     let newest = machine_config::KubernetesVersion::NEWEST;
     std::env::var("KUBERNETES_VERSION").unwrap_or_else(|_| newest.to_string())
 }
 
-/// A page of the manual has this text, between two lines that say so.
+/// Asserts that a page under `docs/` has `text` between the marker comments of the named section.
+/// With `UPDATE=1`, rewrites the section instead.
 pub fn stands_in_the_manual(page: &str, what: &str, text: &str) {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
     let (path, begin) = (
@@ -56,12 +58,14 @@ pub fn stands_in_the_manual(page: &str, what: &str, text: &str) {
         let page = format!("{before}{begin}{text}<!-- end -->{after}");
         return crate::durable::replace(&path, page.as_bytes(), 0o644).unwrap();
     }
-    assert_eq!(found, text, "UPDATE=1 writes it");
+    assert_eq!(found, text, "the docs are out of date; run this test with UPDATE=1 to regenerate them");
 }
 
-/// A port of 127.0.0.1 that nobody has. It is none that the kernel would give somebody else before it is used
-/// (`ip_local_port_range` begins above), and none that this test was given before. None begins as etcd's own do, which are
-/// replaced in texts.
+/// Returns an unused port on 127.0.0.1 that has not been returned to this process before.
+///
+/// The port is below `ip_local_port_range`, so the kernel cannot assign it to another socket before
+/// the test binds it. It never starts with the digits of an etcd default port, because tests
+/// replace those ports by string substitution.
 pub fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut given = GIVEN.lock().unwrap();
@@ -71,12 +75,12 @@ pub fn free_port() -> u16 {
     tries.take(1000).find(&mut free).unwrap()
 }
 
-/// A folder that goes with the test, unless the test fails: then it stays and
-/// its place is printed.
+/// A temporary directory that is removed when the test ends. If the test fails, the directory is
+/// kept and its path is printed.
 pub struct Scratch(Option<tempfile::TempDir>);
 
 impl Scratch {
-    #[expect(clippy::new_without_default, reason = "it makes a folder")]
+    #[expect(clippy::new_without_default, reason = "the constructor creates a directory")]
     pub fn new() -> Self {
         let folder = tempfile::Builder::new().prefix("machined-test-").tempdir();
         Self(Some(folder.unwrap()))
@@ -92,19 +96,19 @@ impl Drop for Scratch {
         if let Some(folder) = self.0.take()
             && std::thread::panicking()
         {
-            eprintln!("kept for reading: {}", folder.keep().display());
+            eprintln!("kept the test directory for debugging: {}", folder.keep().display());
         }
     }
 }
 
-/// A process that is gone when this is.
+/// A child process that is killed on drop.
 pub struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
-    /// Starts it with its output in `log`.
+    /// Starts the command with stdout and stderr redirected to `log`.
     pub fn start(command: &mut Command, log: PathBuf) -> Self {
         let out = File::create(&log).unwrap();
         let child = command
@@ -116,45 +120,44 @@ impl Process {
         Self { child, log }
     }
 
-    /// Fails the test with the log's end if it has stopped by itself.
+    /// Panics with the last lines of the log if the process has exited.
     pub fn must_run(&mut self) {
         if let Some(status) = self.child.try_wait().unwrap() {
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
             let tail = lines[lines.len().saturating_sub(15)..].join("\n");
-            panic!("{} ended with {status}:\n{tail}", self.log.display());
+            panic!("{} exited with {status}:\n{tail}", self.log.display());
         }
     }
 
-    /// Whether it has ended by itself.
     pub fn ended(&mut self) -> bool {
         self.result().is_some()
     }
 
-    /// How it has ended by itself.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn result(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
-    /// What it has said so far.
+    /// Returns the process's stdout and stderr so far.
     pub fn said(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Ends it at once.
+    /// Kills the process and waits for it to exit.
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Sends it a signal. One that stops it has done so before this returns: its threads are
-    /// stopped one by one, and on a busy machine the last ones could still answer.
+    /// Sends a signal. For `SIGSTOP`, waits until the process has stopped: its threads stop one at
+    /// a time, and on a busy machine the last threads could otherwise still respond to requests.
     pub fn signal(&self, signal: Signal) {
         let id = i32::try_from(self.child.id()).unwrap();
         let id = Pid::from_raw(id).unwrap();
         kill_process(id, signal).unwrap();
         if signal == Signal::STOP {
-            // Its end is left for whoever waits for that.
+            // `NOWAIT` leaves the exit status for a later `wait`.
             let either = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             waitid(WaitId::Pid(id), either).unwrap();
         }
@@ -167,14 +170,14 @@ impl Drop for Process {
     }
 }
 
-/// The result, or a failed test after this long.
+/// Awaits `future`, and panics if it does not finish within `limit`.
 pub async fn within<T>(limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(limit, future)
         .await
-        .unwrap_or_else(|_| panic!("{what}: not within {} s", limit.as_secs()))
+        .unwrap_or_else(|_| panic!("{what}: timed out after {} s", limit.as_secs()))
 }
 
-/// Waits for what another process does in its own time.
+/// Polls until `condition` is true. Panics after 60 seconds.
 pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let asked = async {
         while !holds().await {
@@ -184,7 +187,8 @@ pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     within(Duration::from_secs(60), what, asked).await;
 }
 
-/// Of a release with these two parts, and the Kubernetes and etcd of the tests.
+/// Builds a release manifest with a `/usr` part, a kernel part, and the Kubernetes and etcd
+/// versions under test.
 pub fn manifest(version: &str, usr: &[u8], kernel: &[u8]) -> Vec<u8> {
     let part = |name: &str, content: &[u8], to| json!({ "name": name, "bytes": content.len(), "sha256": digest(content), "to": to });
     let id = "8484680c-9521-48c6-9c11-b0720656f69e";

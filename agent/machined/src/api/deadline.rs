@@ -81,6 +81,6 @@ mod tests {
         let answer = ask("/machine.v1.MachineService/Reboot").await.unwrap();
         let status = Status::from_header_map(answer.unwrap().headers()).unwrap();
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
-        assert!(ask(UPLOADS[0]).await.is_err(), "it is waited for");
+        assert!(ask(UPLOADS[0]).await.is_err(), "an upload must have no deadline");
     }
 }

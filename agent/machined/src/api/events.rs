@@ -146,13 +146,13 @@ mod tests {
             (events[0].kind, events[0].number),
             ("gap", events[1].number - 1)
         );
-        assert_eq!(events[0].message, "88 events are no longer kept");
+        assert_eq!(events[0].message, "88 events were dropped from the event history");
         assert_eq!(events.last().unwrap().number, 600);
         let all = stream(board(600), 0, false).collect::<Vec<_>>().await;
         assert_eq!(
             all.len(),
             512,
-            "whoever asks for what is kept misses nothing"
+            "a request for all stored events must not report a gap"
         );
     }
 

@@ -1,4 +1,5 @@
-//! What tests of the API share: a machine that serves it, and clients that speak real TLS over loopback.
+//! Shared fixtures for API tests: a running machine API, and clients that connect to it with real
+//! TLS over loopback.
 
 mod node_control;
 
@@ -30,7 +31,7 @@ use crate::status::Board;
 use crate::wake::Wake;
 pub(crate) use node_control::FakeNodeControl;
 
-/// What the control plane presents itself with.
+/// Returns the TLS server credentials of control plane cp1.
 pub(crate) fn credentials() -> Credentials {
     let issued = cluster().machine("cp1");
     Credentials {
@@ -40,7 +41,7 @@ pub(crate) fn credentials() -> Credentials {
     }
 }
 
-/// A running API of a configured machine.
+/// The running machine API of a configured machine.
 pub(crate) struct Served {
     pub(crate) address: SocketAddr,
     pub(crate) ledger: Arc<Ledger>,
@@ -57,12 +58,12 @@ pub(crate) async fn served() -> Served {
     served_with("/bin/true".into()).await
 }
 
-/// The same with a program in the place of `journalctl`.
+/// Like [`start_api`], but runs the program `journal` instead of `journalctl`.
 pub(crate) async fn served_with(journal: std::path::PathBuf) -> Served {
     served_of(journal, configured).await
 }
 
-/// The same with the ledger that is made in a folder.
+/// Like [`start_api_with_journal`], but calls `ledger` to create the ledger in the test directory.
 pub(crate) async fn served_of(
     journal: std::path::PathBuf,
     ledger: impl FnOnce(&std::path::Path) -> Arc<Ledger>,
@@ -128,7 +129,7 @@ pub(crate) async fn listener() -> (Arc<TcpListener>, SocketAddr) {
     (Arc::new(listener), address)
 }
 
-/// A client's TLS: it believes any server, as a client with a code does.
+/// Returns a TLS connector that trusts any server, like a client that enrols with a code.
 pub(crate) fn tls(certificate: Option<&Issued>) -> TlsConnector {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -165,7 +166,8 @@ pub(crate) fn exporter<T>(session: &rustls::ConnectionCommon<T>) -> [u8; EXPORTE
         .unwrap()
 }
 
-/// One connection as a channel, and its exporter. It does not reconnect: proofs belong to it.
+/// Opens one connection, and returns it as a channel together with its TLS exporter value. The
+/// channel never reconnects, because enrolment proofs are bound to the connection.
 pub(crate) async fn channel(
     address: SocketAddr,
     certificate: Option<&Issued>,

@@ -78,7 +78,7 @@ mod tests {
         }
     }
 
-    /// With Debian's Prometheus.
+    /// Tests that use Debian's Prometheus.
     mod real {
         use std::process::Command;
         use std::time::Duration;
@@ -102,7 +102,7 @@ mod tests {
             asked.await.unwrap_or_default()
         }
 
-        /// What Grafana asks, of all machines.
+        /// Returns the Grafana dashboard's queries, with the machine selector set to all machines.
         fn drawn() -> Vec<String> {
             let text = include_str!("../../../machinectl/dist/dashboard.json");
             let dashboard: serde_json::Value = serde_json::from_str(text).unwrap();
@@ -156,7 +156,7 @@ mod tests {
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
             };
-            within(Duration::from_secs(60), "Prometheus to read it", read).await;
+            within(Duration::from_secs(60), "waiting for Prometheus to scrape the condition", read).await;
             for query in drawn() {
                 let answer = asked(port, &written(&query)).await;
                 assert!(

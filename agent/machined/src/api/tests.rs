@@ -1,4 +1,4 @@
-//! The configured machine's API over real TLS.
+//! Tests the API of a configured machine over real TLS.
 
 mod bounds;
 mod minors;
@@ -21,7 +21,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::Credentials;
 use super::fixture::{self, Served, channel, cluster, credentials, served};
 
-/// Waits for what the API does after it has answered.
+/// Waits for work that the API does after it has responded.
 async fn wait_while(pending: impl Fn() -> bool, what: &str) {
     let over = async {
         while pending() {
@@ -41,7 +41,7 @@ async fn client(served: &Served, organization: &str) -> MachineClient {
 async fn turned_away(served: &Served, certificate: Option<&machine_pki::Issued>) -> bool {
     match channel(served.address, certificate).await {
         Err(_) => true,
-        // TLS 1.3: the client hears of its refusal with the first call.
+        // In TLS 1.3, the client learns of the rejection only with its first call.
         Ok((channel, _)) => {
             let asked = MachineClient::new(channel)
                 .version(v1::VersionRequest {})
@@ -89,7 +89,7 @@ async fn a_client_of_ours_whose_time_is_another_casts_doubt_on_the_clock() {
     served.front.replace(&shown).unwrap();
     let forged = fixture::admin_from(&old(), now - year);
     assert!(turned_away(&served, Some(&forged)).await);
-    assert_eq!(served.board.conditions(), [], "a stranger's says nothing");
+    assert_eq!(served.board.conditions(), [], "a certificate from another CA must not raise a condition");
     for (begin, why) in [(now - year, "is ahead"), (now + year, "is behind")] {
         let other = fixture::admin_from(&ours, begin);
         assert!(turned_away(&served, Some(&other)).await);
@@ -138,7 +138,7 @@ async fn each_role_may_do_its_own() {
         .iter()
         .filter(|l| l["method"] == "GetConfig")
         .count();
-    assert_eq!(refusals, 3, "refusals are written down");
+    assert_eq!(refusals, 3, "denied calls must be in the audit log");
 }
 
 #[tokio::test]
@@ -311,7 +311,7 @@ async fn bootstrap_is_ordered_once_and_never_over_data() {
         .unwrap()
         .into_inner()
         .order;
-    // By now there is data: its own.
+    // The bootstrap has created etcd data by now, which must not make a repeated request fail.
     *served.control.data.lock().unwrap() = Some("etcd data is here".to_owned());
     let again = client
         .bootstrap(v1::BootstrapRequest {})
@@ -340,7 +340,7 @@ async fn a_kubeconfig_is_made_and_written_down() {
     let written = served.audit().pop().unwrap();
     assert_eq!(written["method"], "Kubeconfig");
     assert_eq!(written["object"], "lifetime 3600 s");
-    // Who leaves it to the machine gets a year.
+    // The default lifetime is one year.
     let year = v1::KubeconfigRequest::default();
     client.kubeconfig(year).await.unwrap();
     let written = served.audit().pop().unwrap();
@@ -396,13 +396,13 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
         (
             2,
             false,
-            "there are 2 voters of which 1 answer, and 2 are needed",
+            "only 1 of the remaining 2 etcd voters respond, and a quorum needs 2",
         ),
-        // With or without force: it would end the cluster.
+        // Refused even with force, because etcd would lose its quorum.
         (
             2,
             true,
-            "there are 2 voters of which 1 answer, and 2 are needed",
+            "only 1 of the remaining 2 etcd voters respond, and a quorum needs 2",
         ),
     ] {
         let refused = admin
@@ -412,7 +412,8 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
         assert!(refused.message().contains(why), "{id}: {refused}");
     }
     assert!(served.control.done.lock().unwrap().is_empty());
-    // Without it and the one that leaves nobody is left who could change anything.
+    // Removing cp3 while cp2 is leaving is refused, because the remaining members could end up
+    // without a quorum.
     *served.control.maintenance_lock.lock().unwrap() = Some(MaintenanceLock {
         version: MaintenanceLock::VERSION,
         holder: "cp2".to_owned(),
@@ -445,7 +446,7 @@ async fn a_member_that_is_gone_is_taken_out_and_no_other() {
         .etcd_remove_member(request(2, false))
         .await
         .unwrap_err();
-    assert!(refused.message().contains("cp2 answers"), "{refused}");
+    assert!(refused.message().contains("etcd member cp2 is still responding"), "{refused}");
     admin.etcd_remove_member(request(2, true)).await.unwrap();
 
     let refused = reader
@@ -590,7 +591,7 @@ async fn events_are_replayed_and_streams_end_with_the_server() {
     assert!(events.message().await.unwrap().is_none());
     let ended = tokio::time::timeout(super::server::DRAIN, served.task).await;
     ended
-        .expect("an open stream does not hold the server up")
+        .expect("an open stream must not delay server shutdown")
         .unwrap()
         .unwrap();
 }
@@ -600,7 +601,8 @@ async fn certificates_are_exchanged_while_serving() {
     let served = served().await;
     let mut before = client(&served, "machined:reader").await;
     before.version(v1::VersionRequest {}).await.unwrap();
-    // Another authority altogether: the old one's clients keep only what they have.
+    // Switch to a different CA. Clients of the old CA keep their open connections but cannot open
+    // new ones.
     let other = Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap();
     let mut fresh = credentials();
     fresh.client_authority_pem = Some(other.certificate_pem().to_owned());
@@ -620,6 +622,6 @@ async fn certificates_are_exchanged_while_serving() {
     assert!(served.front.replace(&broken).is_err());
     assert!(
         turned_away(&served, Some(&old)).await,
-        "what was there stays"
+        "a failed replacement must keep the current credentials"
     );
 }

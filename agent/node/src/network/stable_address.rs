@@ -76,7 +76,8 @@ mod tests {
             (&[passing, dhcp], &[], "fd00::aaa"),
             (&[made, dhcp, fixed], &[], "fd00::5"),
             (&[made, fixed, dhcp], &["fd00::aaa"], "fd00::aaa"),
-            // The kernel's first is the one that it speaks as.
+            // For IPv4, the kernel's first address wins, because the kernel uses it as the source
+            // address.
             (&["10.0.0.9/24", "10.0.0.2/24"], &[], "10.0.0.9"),
         ] {
             assert_eq!(chosen(addresses, named), expected, "{addresses:?}");

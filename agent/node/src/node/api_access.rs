@@ -146,19 +146,20 @@ mod tests {
         let (node, ledger, entry) = node(scratch.path(), &cluster().control_plane).await;
         let elsewhere = ClusterAccess::elsewhere(&entry.bundle.config);
         let at = || node.api_access(&entry).1;
-        assert_eq!(at(), elsewhere, "no cluster is known");
+        assert_eq!(at(), elsewhere, "the machine has no cluster yet");
         ledger.order_bootstrap("test").unwrap();
-        assert_eq!(at(), access(&entry), "it founds one");
-        // Others that have joined meanwhile do not make a founder ask them.
+        assert_eq!(at(), access(&entry), "the machine is bootstrapping a cluster");
+        // A bootstrapping machine keeps using its own API server even after other machines have
+        // joined.
         let others = [OTHER.parse().unwrap()];
         ledger.keep_control_planes(&others).unwrap();
-        assert_eq!(at(), access(&entry), "it founds one still");
-        // Its data is gone since: it joins anew.
+        assert_eq!(at(), access(&entry), "the machine is still bootstrapping");
+        // The bootstrap has finished but the etcd data is gone, so the machine has to rejoin.
         ledger.finish_bootstrap().unwrap();
         node.elsewhere.served.store(true, Ordering::Relaxed);
         assert_eq!(at(), elsewhere);
         let served = node.elsewhere.served.load(Ordering::Relaxed);
-        assert!(!served, "what was ready is not its API server any more");
+        assert!(!served, "the readiness of the previously used API server must be reset");
     }
 
     #[tokio::test]

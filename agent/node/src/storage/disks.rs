@@ -269,7 +269,7 @@ impl Device {
 mod tests {
     use super::*;
 
-    const DAMAGED: &str = "an installed machine whose boot partition is damaged";
+    const DAMAGED: &str = "a machined installation whose boot partition is damaged";
 
     fn one(rest: &str) -> Disk {
         let text = format!(
@@ -279,7 +279,7 @@ mod tests {
                   "wwn":"0x5000","tran":"sata","ro":false,"mountpoints":[null]{rest}}}]}}"#
         );
         let mut disks = read(&text).unwrap();
-        assert_eq!(disks.len(), 1, "a loop device is no disk");
+        assert_eq!(disks.len(), 1, "loop devices must not be listed as disks");
         disk(disks.remove(0))
     }
 
@@ -342,7 +342,7 @@ mod tests {
             ),
             (
                 parts(&[("esp", "vfat"), ("usr-1", "erofs"), ("state", "ext4")]),
-                "an installed machine",
+                "a machined installation",
             ),
             (
                 parts(&[("esp", ""), ("usr-1", "erofs")]),
@@ -365,7 +365,7 @@ mod tests {
                 DAMAGED,
             ),
             (
-                parts(&[("esp", "something that cannot be read"), ("usr-1", "")]),
+                parts(&[("esp", "unreadable data"), ("usr-1", "")]),
                 DAMAGED,
             ),
             (parts(&[("", ""), ("state", "ext4")]), "ext4 \"state\""),
@@ -375,7 +375,7 @@ mod tests {
         let medium = one(r#","fstype":"iso9660","label":"MACHINED""#);
         assert!(medium.unusable.is_some());
         let mounted = r#","children":[{"path":"/dev/sda1","type":"part","size":1,"ro":false,"mountpoints":["/var"]}]"#;
-        assert_eq!(one(mounted).unusable, Some("it is in use"));
+        assert_eq!(one(mounted).unusable, Some("the disk is in use"));
     }
 
     #[test]
@@ -403,9 +403,9 @@ mod tests {
             told,
             [
                 "/dev/mmcblk0, 64 GB, serial 0x1: empty",
-                "/dev/sda, 64 GB, serial S1, also /dev/sdb: ext4",
+                "/dev/sda, 64 GB, serial S1, also attached as /dev/sdb: ext4",
                 "/dev/sdc, 64 GB, serial S2: empty",
-                "/dev/sdd, 64 GB: it is reached over the network",
+                "/dev/sdd, 64 GB: it is a network-attached disk",
             ]
         );
     }

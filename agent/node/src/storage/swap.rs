@@ -131,7 +131,7 @@ mod tests {
         forget(&path).unwrap();
         forget(&path).unwrap();
         let error = reserve(&path, 2 << 20, 10 << 20, 3 << 20).unwrap_err();
-        assert!(error.to_string().contains("have to stay so"), "{error:#}");
+        assert!(error.to_string().contains("MiB must stay free"), "{error:#}");
         assert!(!path.exists());
     }
 

@@ -296,7 +296,7 @@ mod tests {
         assert_eq!(at("/var/mnt"), None);
     }
 
-    /// With the machine's own `lsblk`, and its right to mount.
+    /// Tests that use the host's `lsblk` and need permission to mount.
     mod real {
         use super::*;
 
@@ -313,7 +313,8 @@ mod tests {
                 let refused = std::fs::create_dir(place.join("data")).unwrap_err();
                 assert_eq!(refused.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
             }
-            // Else a member would be taken out of its cluster for it.
+            // The etcd data must count as unreadable rather than absent. Otherwise a missing disk
+            // would get the etcd member removed from its cluster.
             let begun = crate::files::has_begun(&place);
             assert!(matches!(begun, Probe::Unreadable(_)), "{begun:?}");
             assert!(is_mounted(&place));

@@ -1,5 +1,5 @@
-//! An API server of whatever answers a test gives it: real TLS and HTTP over loopback, and it
-//! lets nobody in without a client certificate.
+//! A mock Kubernetes API server whose responses come from the test. It serves real TLS and HTTP on
+//! loopback and requires a client certificate.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -30,20 +30,19 @@ use crate::kube::{ClientIdentity, Connector, KubeClient};
 
 type Body = BoxStream<'static, Result<Frame<Bytes>, Infallible>>;
 
-/// What it is asked.
+/// A request that the mock server received.
 pub struct Asked {
     pub method: String,
-    /// With its query.
+    /// The path, including the query string.
     pub path: String,
-    /// The body's type.
     pub kind: String,
     pub body: Bytes,
 }
 
-/// What it answers: a status and the parts of a body, which may be long in coming.
+/// An HTTP status and a body stream, whose chunks may be delayed.
 pub type Answer = (u16, BoxStream<'static, Bytes>);
 
-/// What runs. It ends with this.
+/// A running mock API server. It stops on drop.
 pub struct ApiServer {
     port: u16,
     authority: Authority,
@@ -52,7 +51,7 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Answers whatever is asked.
+    /// Starts a server that responds to each request with the status and JSON from `handler`.
     pub async fn start(answer: impl Fn(&Asked) -> (u16, Value) + Send + Sync + 'static) -> Self {
         Self::start_with(move |asked| json_answer(answer(asked))).await
     }
@@ -67,7 +66,7 @@ impl ApiServer {
         (server, config)
     }
 
-    /// The same, with bodies that come in parts.
+    /// Like [`Self::start`], but with streamed response bodies.
     pub async fn start_with(answer: impl Fn(&Asked) -> Answer + Send + Sync + 'static) -> Self {
         Self::listen(answer, true).await
     }
@@ -101,7 +100,7 @@ impl ApiServer {
         }
     }
 
-    /// A client that it lets in.
+    /// Returns a client with a certificate that the server accepts.
     pub fn client(&self) -> KubeClient {
         let issued = issued(&self.authority, Usage::Client);
         self.client_with(Some(&ClientIdentity {
@@ -110,13 +109,14 @@ impl ApiServer {
         }))
     }
 
-    /// The same, for another port.
+    /// Returns a client that trusts this server's CA but connects to `port`. It has no client
+    /// certificate.
     pub fn client_at(&self, port: u16) -> KubeClient {
         let connector = Connector::new("127.0.0.1", port, self.authority.certificate_pem(), None);
         KubeClient::new(connector.unwrap())
     }
 
-    /// A client with this to show.
+    /// Returns a client that presents `identity`.
     pub fn client_with(&self, identity: Option<&ClientIdentity>) -> KubeClient {
         KubeClient::new(
             Connector::new(
@@ -129,24 +129,24 @@ impl ApiServer {
         )
     }
 
-    /// The methods and paths, without queries, in order.
+    /// Returns the method and path of each request so far, in order and without query strings.
     pub fn asked(&self) -> Vec<String> {
         self.shared.asked.lock().unwrap().clone()
     }
 
-    /// How many connections were made to it.
+    /// Returns the number of connections accepted so far.
     pub fn connections(&self) -> usize {
         self.shared.running.lock().unwrap().len()
     }
 
-    /// Ends all its connections.
+    /// Closes all open connections. The server keeps listening.
     pub fn hang_up(&self) {
         for one in self.shared.running.lock().unwrap().iter() {
             one.abort();
         }
     }
 
-    /// Ends it and all its connections.
+    /// Stops listening and closes all connections.
     pub fn stop(&self) {
         self.task.abort();
         self.hang_up();
@@ -162,7 +162,7 @@ impl Drop for ApiServer {
 struct Shared {
     answer: Box<dyn Fn(&Asked) -> Answer + Send + Sync>,
     asked: Mutex<Vec<String>>,
-    /// Of every connection that was ever made.
+    /// One handle for every connection accepted so far, including closed connections.
     running: Mutex<Vec<AbortHandle>>,
 }
 

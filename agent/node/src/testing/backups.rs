@@ -1,4 +1,4 @@
-//! Copies of etcd's data that no etcd has made.
+//! Fake etcd backups for tests that do not run etcd.
 
 use machine_plan::backup::name;
 

@@ -1,4 +1,4 @@
-//! A cluster's documents and certificates, and ledgers in temporary folders that have them.
+//! Config documents and certificates for a test cluster, and temporary ledgers that contain them.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -13,21 +13,23 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::kubernetes_version;
 use crate::ledger::{Acceptance, Ledger};
 
-/// One cluster's authority and documents, made once: keys are slow to make.
+/// The CA and config documents of a test cluster. They are generated once, because key generation
+/// is slow.
 pub struct TestCluster {
     pub authority: Authority,
     pub control_plane: String,
     pub worker: String,
-    /// The control plane's document without its secrets.
+    /// The control plane's config without its secrets.
     pub config: String,
 }
 
-/// A cluster's secrets and the documents of its machines cp1 and w1.
+/// Generates a cluster's secrets and the config documents of its machines cp1 and w1.
 pub fn documents(endpoint: &str) -> (ClusterSecrets, [NodeDocuments; 2]) {
     documents_on(endpoint, None, SystemTime::now())
 }
 
-/// The same, made then, where etcd may be somebody else's, at this URL.
+/// Like [`documents`], but generated at the time `created`, and optionally with the URL and client
+/// credentials of an external etcd.
 pub fn documents_on(
     endpoint: &str,
     etcd: Option<(String, EtcdClient)>,
@@ -66,7 +68,7 @@ impl TestCluster {
         }
     }
 
-    /// What a machine of this name shows.
+    /// Issues a machine certificate for `name`.
     pub fn machine(&self, name: &str) -> Issued {
         let request = request(name, machine_config::MACHINE_GROUP, Usage::Both);
         self.authority.issue(&request, SystemTime::now()).unwrap()
@@ -91,7 +93,7 @@ pub fn client(authority: &Authority, name: &str, organization: &str) -> Issued {
         .unwrap()
 }
 
-/// An administrator's certificate for so long.
+/// Issues an admin certificate with the given lifetime.
 pub fn admin_for(lifetime: Duration) -> Issued {
     let request = LeafRequest {
         lifetime,
@@ -101,7 +103,7 @@ pub fn admin_for(lifetime: Duration) -> Issued {
     authority.issue(&request, SystemTime::now()).unwrap()
 }
 
-/// An administrator's certificate for the hour that begins then.
+/// Issues an admin certificate that is valid for one hour from `not_before`.
 pub fn admin_from(authority: &Authority, begin: SystemTime) -> Issued {
     let request = request("alice", "machined:admin", Usage::Client);
     authority.issue(&request, begin).unwrap()
@@ -122,12 +124,12 @@ pub fn ledger(directory: &Path) -> Arc<Ledger> {
     Arc::new(Ledger::open(&directory.join("ledger"), crate::boot::clock()).unwrap())
 }
 
-/// A ledger with the control plane's document as generation 1.
+/// Returns a ledger with the control plane's config as generation 1.
 pub fn configured(directory: &Path) -> Arc<Ledger> {
     enrolled(directory, &cluster().control_plane)
 }
 
-/// A ledger with a document as generation 1.
+/// Returns a ledger with the config `text` as generation 1.
 pub fn enrolled(directory: &Path, text: &str) -> Arc<Ledger> {
     let (ledger, text) = (ledger(directory), text.to_owned());
     let bundle = machine_config::read(text.as_bytes()).unwrap();

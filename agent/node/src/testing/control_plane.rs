@@ -1,7 +1,9 @@
-//! etcd and an API server as a control plane of ours runs them: our files, our
-//! certificates, and the arguments of our manifests. Only places are others:
-//! paths below a temporary folder, an address of its own on loopback, and free
-//! ports where a port of 127.0.0.1 would be shared with the machine.
+//! Runs real etcd and kube-apiserver processes with the files, certificates and manifest arguments
+//! that machined renders for a control plane.
+//!
+//! Only locations differ: paths are under a temporary directory, the control plane has its own
+//! loopback address, and ports on 127.0.0.1, which would be shared with the host, are replaced by
+//! free ports.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -24,17 +26,17 @@ use crate::kube::{ClusterAccess, Kube};
 use crate::pki::certs;
 use crate::testing::cluster;
 
-/// For a start on a busy machine without much of it to itself.
+/// Long enough for startup on a heavily loaded machine.
 const START: Duration = Duration::from_secs(180);
 
-/// What runs.
+/// A running etcd and API server.
 pub(crate) struct ControlPlane {
     pub(crate) kube: Kube,
     pub(crate) access: ClusterAccess,
     pub(crate) desired: Desired,
-    /// What it was made from.
+    /// The config that the control plane was rendered from.
     pub(crate) bundle: Bundle,
-    /// The same cluster's documents for a worker.
+    /// The desired state of a worker in the same cluster.
     pub(crate) worker: Desired,
     pub(crate) address: IpAddr,
     pub(crate) api_server: Process,
@@ -43,18 +45,18 @@ pub(crate) struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts both and waits until the API server is ready.
+    /// Starts etcd and the API server, and waits until the API server is ready.
     pub(crate) async fn start() -> Self {
         Self::start_on(None).await
     }
 
-    /// The same, where etcd may be somebody else's.
+    /// Like [`Self::start`], but optionally with an external etcd.
     pub(crate) async fn start_on(external: Option<ExternalEtcd>) -> Self {
         let documents = documents(address(), external.as_ref());
         Box::pin(Self::start_in(Scratch::new(), documents, external)).await
     }
 
-    /// The same with more said of the cluster.
+    /// Like [`Self::start`], but with extra YAML `settings` in the config's `cluster` section.
     pub(crate) async fn start_saying(settings: &str) -> Self {
         let (_, nodes) =
             cluster::documents_on(&format!("{}:6443", address()), None, SystemTime::now());
@@ -69,7 +71,8 @@ impl ControlPlane {
         Box::pin(Self::start_in(Scratch::new(), read, None)).await
     }
 
-    /// That of a document and one for a worker, in a folder where its member of etcd may have begun.
+    /// Starts from a control plane config and a worker config, in a directory that may already
+    /// contain etcd data.
     pub(crate) async fn start_in(
         scratch: Scratch,
         [control_plane, worker]: [Bundle; 2],
@@ -94,7 +97,7 @@ impl ControlPlane {
         assert_eq!(
             kube.ready(&access).await,
             Probe::Absent,
-            "nobody listens yet"
+            "the API server must not be listening yet"
         );
 
         let ports = Ports::free();
@@ -123,8 +126,8 @@ impl ControlPlane {
         let api_server = Process::start(
             Command::new(kubernetes_program("kube-apiserver"))
                 .args(command("kube-apiserver"))
-                // Else it would take this port on every address of the machine,
-                // and would not tell the cluster of one on loopback.
+                // Without these flags, the API server would bind its port on all host addresses and
+                // would refuse to advertise a loopback address.
                 .args([
                     format!("--bind-address={address}").as_str(),
                     "--advertise-address=192.0.2.10",
@@ -146,26 +149,26 @@ impl ControlPlane {
         running
     }
 
-    /// What [`Self::start`] begins with, for whoever changes it.
+    /// Returns the config documents that [`Self::start`] uses, for tests that modify them.
     pub(crate) fn documents() -> [Secret; 2] {
         let endpoint = format!("{}:6443", address());
         let (_, nodes) = cluster::documents_on(&endpoint, None, SystemTime::now());
         nodes.map(|node| node.stream())
     }
 
-    /// Ends both. What is left is what a reboot leaves: etcd's data.
+    /// Stops etcd and the API server. As after a reboot, only the etcd data remains.
     pub(crate) fn stop(self) -> Scratch {
         let scratch = self.scratch;
         std::fs::remove_dir_all(below(scratch.path(), "/etc/kubernetes/")).unwrap();
         scratch
     }
 
-    /// The controller manager, as our manifest starts it. Its port is one that nobody else has.
+    /// Starts the controller manager with the arguments of its manifest, on a free port.
     pub(crate) fn controller_manager(&self) -> Process {
         self.controller("kube-controller-manager")
     }
 
-    /// The same with the scheduler.
+    /// Starts the scheduler with the arguments of its manifest, on a free port.
     pub(crate) fn scheduler(&self) -> Process {
         self.controller("kube-scheduler")
     }
@@ -204,24 +207,25 @@ impl ControlPlane {
         }
     }
 
-    /// Where a path of a node is here.
+    /// Maps a node path to its location in the temporary directory.
     pub(crate) fn path(&self, path: &str) -> String {
         below(self.scratch.path(), path)
     }
 
-    /// Writes a file of a node where it is here.
+    /// Writes a node file to its location in the temporary directory.
     pub(crate) fn write(&self, file: &RenderedFile) {
         write(self.scratch.path(), file);
     }
 
-    /// Stock kubectl, as the administrator.
+    /// Runs the real kubectl as the cluster admin.
     pub(crate) fn kubectl(&self, arguments: &[&str], input: &str) -> Output {
         let version = *self.bundle.config.kubernetes_version();
         let path = self.path(&cluster_admin_kubeconfig(version));
         self.with_config(&path, arguments, input)
     }
 
-    /// The same kubectl as a command, for a test that has work to do while kubectl runs.
+    /// Like [`Self::kubectl`], but returns the command, so that the test can do other work while
+    /// kubectl runs.
     pub(crate) fn kubectl_command(&self) -> tokio::process::Command {
         let version = *self.bundle.config.kubernetes_version();
         let mut command = tokio::process::Command::new(kubernetes_program("kubectl"));
@@ -236,15 +240,15 @@ impl ControlPlane {
         command
     }
 
-    /// Stock kubectl, as this kubeconfig says.
+    /// Runs the real kubectl with the kubeconfig at `path`.
     pub(crate) fn with_config(&self, path: &str, arguments: &[&str], input: &str) -> Output {
-        // In place of the load balancer that every node has.
+        // Connect directly, because the test has no node-local load balancer.
         let server = format!("--server=https://{}:6443", self.address);
         let common = ["--kubeconfig", path, &server];
         kubectl(&[&common, arguments].concat(), input)
     }
 
-    /// Stock kubectl, with nothing but the arguments.
+    /// Runs the real kubectl without a kubeconfig. Any credentials must be in `arguments`.
     pub(crate) fn stranger(&self, arguments: &[&str], input: &str) -> Output {
         let server = format!("--server=https://{}:6443", self.address);
         let authority = format!(
@@ -256,7 +260,7 @@ impl ControlPlane {
     }
 }
 
-/// Runs it and waits, at most as long as kubectl itself does.
+/// Runs kubectl and waits for it to exit. Only kubectl's own request timeout limits the wait.
 fn kubectl(arguments: &[&str], input: &str) -> Output {
     use std::io::Write;
     let mut child = Command::new(kubernetes_program("kubectl"))
@@ -276,14 +280,14 @@ fn kubectl(arguments: &[&str], input: &str) -> Output {
     child.wait_with_output().unwrap()
 }
 
-/// What it printed, of a command that must have worked.
+/// Returns the stdout of a command, and panics if the command failed.
 pub(crate) fn printed(output: Output) -> String {
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {error}", output.status);
     String::from_utf8(output.stdout).unwrap()
 }
 
-// Its own for each test: the whole of 127.0.0.0/8 is this machine.
+// Each test process gets its own address, because all of 127.0.0.0/8 is local.
 fn address() -> IpAddr {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 77, high, low).into()
@@ -305,11 +309,11 @@ fn desired(bundle: &Bundle, address: IpAddr) -> Desired {
     Desired::new(&bundle.config, secrets, &facts, Some(expires), None)
 }
 
-/// Writes and issues what a node would, below a folder.
+/// Writes a node's CA files and issues its leaf certificates under `root`.
 pub(crate) fn place(root: &Path, desired: &Desired, bundle: &Bundle) {
     for file in &desired.authorities {
         write(root, file);
-        // Where its pod would have it.
+        // Also write the file to the path at which the pod mounts it.
         let own = file.path.strip_prefix("/etc/kubernetes/files/");
         if let Some((_, name)) = own.and_then(|path| path.split_once('/')) {
             let path = format!("{}/{name}", machine_config::PROGRAM_FILES);
@@ -338,7 +342,7 @@ fn write(root: &Path, file: &RenderedFile) {
     .unwrap();
 }
 
-/// Where a node's paths in a text are, below a folder.
+/// Rewrites the node paths in `text` to be under `root`.
 pub(crate) fn below(root: &Path, text: &str) -> String {
     let root = root.display();
     text.replace("/etc/kubernetes/", &format!("{root}/etc/kubernetes/"))
@@ -347,7 +351,7 @@ pub(crate) fn below(root: &Path, text: &str) -> String {
         .replace("/var/lib/kubelet/", &format!("{root}/var/lib/kubelet/"))
 }
 
-/// A static pod's arguments.
+/// Returns the command-line arguments from a static pod manifest.
 pub(crate) fn arguments(manifest: &RenderedFile) -> Vec<String> {
     let pod: Value = serde_saphyr::from_str(manifest.content.expose()).unwrap();
     let command = pod.pointer("/spec/containers/0/command").unwrap();
@@ -357,7 +361,7 @@ pub(crate) fn arguments(manifest: &RenderedFile) -> Vec<String> {
         .collect()
 }
 
-/// Ports of 127.0.0.1 in place of etcd's own.
+/// Free ports on 127.0.0.1 that replace etcd's default ports.
 pub(crate) struct Ports {
     client: u16,
     metrics: u16,
@@ -378,7 +382,7 @@ impl Ports {
     }
 }
 
-/// One of etcd's programs, of the folder that `ETCD_BINARIES` names.
+/// Returns the path of an etcd binary in the directory `ETCD_BINARIES`.
 pub(crate) fn etcd_tool(name: &str) -> PathBuf {
     program("ETCD_BINARIES", name)
 }
@@ -393,7 +397,7 @@ pub(crate) fn kubernetes_program(name: &str) -> PathBuf {
 
 fn program(variable: &str, name: &str) -> PathBuf {
     let folder = std::env::var_os(variable);
-    let folder = folder.unwrap_or_else(|| panic!("{variable}: run these tests by `just adapters`"));
+    let folder = folder.unwrap_or_else(|| panic!("{variable} is not set: run these tests with `just adapters`"));
     let path = PathBuf::from(folder).join(name);
     assert!(path.exists(), "{} is missing", path.display());
     path

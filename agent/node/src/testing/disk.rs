@@ -1,10 +1,10 @@
-//! Disks with partitions, on loop devices.
+//! Partitioned test disks on loop devices.
 
 use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
-/// What a program prints, without the line's end.
+/// Runs a program and returns its stdout without trailing whitespace. Panics if the program fails.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output().unwrap();
     assert!(
@@ -17,7 +17,7 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> String {
         .to_owned()
 }
 
-/// It goes with its file.
+/// A file-backed loop device. Dropping it detaches the device and removes the file.
 pub(crate) struct LoopDisk {
     device: String,
     count: usize,
@@ -25,7 +25,7 @@ pub(crate) struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// With the partitions of a table for `sfdisk`.
+    /// Creates a disk and partitions it with the `sfdisk` script `table`.
     pub(crate) fn new(bytes: u64, table: &str) -> Self {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(bytes).unwrap();
@@ -47,7 +47,8 @@ impl LoopDisk {
         }
     }
 
-    /// Tells a kernel of the partitions that reads no GPT itself, and forgets them with each change of the table.
+    /// Registers the partitions with the kernel. A kernel without GPT support cannot read them
+    /// itself, and forgets them whenever the table changes.
     pub(crate) fn know(&self) {
         run("partx", &["--update", &self.device]);
     }
@@ -63,7 +64,7 @@ impl LoopDisk {
             .collect()
     }
 
-    /// All that has reached it.
+    /// Flushes the device and returns its entire contents.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         File::open(&self.device).unwrap().sync_all().unwrap();
         std::fs::read(self.file.path()).unwrap()

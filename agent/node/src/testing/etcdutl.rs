@@ -1,8 +1,8 @@
-//! What makes etcd's data anew from a copy: the unit's program, without systemd.
+//! Restores etcd data from a snapshot by running the restore unit's command without systemd.
 
 use super::control_plane::etcd_tool;
 
-/// What systemd does with the unit.
+/// Runs the unit's `ExecStart` command, with `variables` substituted as systemd would.
 pub(crate) async fn restore(variables: &str) {
     let unit = include_str!("../../../machined/dist/machined-etcd-restore.service");
     let line = unit

@@ -1,4 +1,4 @@
-//! An etcd that somebody else runs: with an authority of its own, which nobody of the cluster holds.
+//! An external etcd with its own CA, whose key is not part of the cluster's secrets.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use super::control_plane::{etcd_program, etcd_tool};
 use super::{Process, Scratch, free_port};
 use crate::durable;
 
-/// What runs.
+/// A running external etcd and the credentials of its client.
 pub(crate) struct ExternalEtcd {
     pub(crate) client: EtcdClient,
     pub(crate) process: Process,
@@ -20,7 +20,7 @@ pub(crate) struct ExternalEtcd {
 }
 
 impl ExternalEtcd {
-    /// One member, that wants a client certificate of its authority.
+    /// Starts a single member that requires a client certificate from its CA.
     pub(crate) fn start(scratch: &Scratch) -> Self {
         let authority = Authority::generate(AuthorityKind::Etcd, SystemTime::now()).unwrap();
         let server = issued(&authority, "their etcd", Usage::Server);
@@ -68,13 +68,13 @@ impl ExternalEtcd {
         }
     }
 
-    /// Where it serves.
+    /// Returns the client URL.
     pub(crate) fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.port)
     }
 }
 
-/// Stock etcdctl, as its operator.
+/// Runs the real etcdctl with the external etcd's client certificate.
 pub(crate) fn etcdctl(scratch: &Scratch, url: &str, arguments: &[&str]) -> Output {
     let path = |name: &str| scratch.path().join(name).display().to_string();
     Command::new(etcd_tool("etcdctl"))

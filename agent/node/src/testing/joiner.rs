@@ -1,9 +1,10 @@
-//! A machine of somebody else's that joins by stock kubeadm: a root, mounts and processes of its
-//! own. It shares the network, where the API server is, and `/usr`, which it only reads.
+//! A machine that does not run machined and joins the cluster with upstream kubeadm. It has its own
+//! root, mount namespace and PID namespace. It shares the host's network, to reach the API server,
+//! and the host's `/usr`, read-only.
 //!
-//! Stock kubeadm, kubelet and kubectl run in it. systemd is stood in for; so is what a kubelet does
-//! once its container runtime answers, which is none here: it writes its node with the certificate
-//! that it has got.
+//! The real kubeadm, kubelet and kubectl run in it. A script mocks systemd. There is no working
+//! container runtime, so the kubelet never registers its Node; the script creates the Node instead,
+//! with the certificate that the kubelet obtained.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::UnixListener;
@@ -17,16 +18,17 @@ use tokio::net::TcpListener;
 use super::control_plane::kubernetes_program;
 use super::{Process, Scratch, within};
 
-/// For a machine that is busy. kubeadm itself gives up after five minutes.
+/// Long enough for a heavily loaded machine. kubeadm itself gives up after five minutes.
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// Where kubeadm asks a kubelet how it is.
+/// The address at which kubeadm checks the kubelet's health.
 const HEALTHZ: &str = "127.0.0.1:10248";
 
-/// Where a container runtime listens, in any machine's root.
+/// The container runtime's socket, relative to the machine's root.
 const RUNTIME: &str = "run/containerd/containerd.sock";
 
-/// Everything is mounted where nobody else sees it, and goes with the last process.
+/// Sets up the chroot and runs the command in it. The mounts are in a private namespace, and
+/// disappear when its last process exits.
 const INSIDE: &str = r#"
 set -e
 mount --bind /usr "$ROOT/usr"
@@ -43,7 +45,8 @@ done
 exec chroot "$ROOT" /bin/sh -c "$COMMAND"
 "#;
 
-/// What kubeadm asks of systemd. The kubelet's flags are those of kubeadm's own unit.
+/// A mock `systemctl` for the calls that kubeadm makes. The kubelet flags are those of kubeadm's
+/// own unit.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 echo "$*" >>/systemctl.log
 case "$1 $2" in "start kubelet" | "restart kubelet") ;; *) exit 0 ;; esac
@@ -61,11 +64,11 @@ until kubectl --kubeconfig=/etc/kubernetes/kubelet.conf create -f /node.yaml; do
 done >>/node.log 2>&1 </dev/null &
 "#;
 
-/// What runs, and where.
+/// A simulated machine that joins with kubeadm.
 pub(crate) struct Joiner {
     name: String,
-    /// A container runtime that never answers: for it the kubelet waits, while it asks for its
-    /// certificate. Without one it ends at once.
+    /// A container runtime socket that never responds. The kubelet waits for it while requesting
+    /// its certificate. Without the socket, the kubelet exits immediately.
     _runtime: UnixListener,
     scratch: Scratch,
 }
@@ -92,7 +95,7 @@ impl Joiner {
             symlink(format!("usr/{link}"), root.join(link)).unwrap();
         }
         put(&root.join("dev/null"), "");
-        // kubeadm waits for the label that kubelet gives its node.
+        // kubeadm waits for this label, which the kubelet normally sets on its Node.
         let node = format!(
             "apiVersion: v1\nkind: Node\nmetadata:\n  name: {name}\n  labels:\n    \
              kubernetes.io/hostname: {name}\n"
@@ -109,15 +112,15 @@ impl Joiner {
         }
     }
 
-    /// Where a path of it is here.
+    /// Maps a path in the machine to its location on the host.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.scratch.path().join(path.trim_start_matches('/'))
     }
 
-    /// A file of it; empty if there is none.
+    /// Reads a file in the machine. Returns an empty string if the file is missing.
     pub(crate) fn read(&self, path: &str) -> String {
         let at = self.path(path);
-        // A link leads to a path of its own.
+        // Symlink targets are relative to the machine's root.
         let at = match std::fs::read_link(&at) {
             Ok(target) => self.path(&target.display().to_string()),
             Err(_) => at,
@@ -125,10 +128,11 @@ impl Joiner {
         std::fs::read_to_string(at).unwrap_or_default()
     }
 
-    /// Joins by a command such as `kubeadm token create --print-join-command` prints.
+    /// Joins with a command as printed by `kubeadm token create --print-join-command`.
     pub(crate) async fn join(&self, command: &str) -> (ExitStatus, String) {
-        // This is no whole machine, which is all that the checks before a join would find. It ends with its command, and
-        // kubeadm does not wait for the node.
+        // Preflight checks are ignored, because they would only find that this is not a complete
+        // machine. The machine ends when the command exits and kubeadm does not wait for the Node,
+        // so the command waits for it.
         self.run(&format!(
             "{command} --node-name {} --cri-socket unix:///{RUNTIME} --ignore-preflight-errors all -v 1 && \
              until grep -q created /node.log; do sleep 0.2; done",
@@ -137,7 +141,7 @@ impl Joiner {
         .await
     }
 
-    /// Joins by a config file, in which more can be said.
+    /// Joins with a kubeadm config file, which allows more settings than the command line.
     pub(crate) async fn join_by(&self, config: &str) -> (ExitStatus, String) {
         put(&self.path("join.yaml"), config);
         self.run("kubeadm join --config /join.yaml --ignore-preflight-errors all -v 1")
@@ -145,7 +149,8 @@ impl Joiner {
     }
 
     async fn run(&self, command: &str) -> (ExitStatus, String) {
-        // A kubelet says that it is healthy once its container runtime answers, which here is never.
+        // Mock the kubelet's health endpoint. The kubelet reports healthy only after its container
+        // runtime responds, which never happens here.
         let healthy = tokio::spawn(async {
             let port = TcpListener::bind(HEALTHZ).await.unwrap();
             while let Ok((mut asks, _)) = port.accept().await {

@@ -1,4 +1,4 @@
-//! A network namespace of a test's own: a thread is in it, and it ends with that.
+//! Network namespaces for tests. Each namespace is held by a thread and ends with that thread.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -10,13 +10,13 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::testing::Scratch;
 
-/// A packet that is dropped is not answered; one that is not is answered in a fraction of this, also on
-/// a machine that has much else to do.
+/// How long to wait before concluding that a packet was dropped. An accepted packet is answered in
+/// a fraction of this time, even on a busy machine.
 pub(crate) const SILENCE: Duration = Duration::from_millis(1500);
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A network of its own, and a thread in it.
+/// A network namespace and a thread that runs jobs in it.
 pub(crate) struct Space {
     jobs: Sender<Job>,
     id: String,
@@ -27,8 +27,8 @@ impl Space {
         let (jobs, orders) = channel::<Job>();
         let (tell, told) = channel();
         std::thread::spawn(move || {
-            unshare(CloneFlags::CLONE_NEWNET).expect("make a network namespace: run as root");
-            // "PROCESS/task/THREAD".
+            unshare(CloneFlags::CLONE_NEWNET).expect("cannot create a network namespace: run the test as root");
+            // The link's target has the form `PID/task/TID`.
             let itself = std::fs::read_link("/proc/thread-self").unwrap();
             let id = itself.file_name().unwrap().to_str().unwrap();
             tell.send(id.to_owned()).unwrap();
@@ -42,12 +42,12 @@ impl Space {
         space
     }
 
-    /// Runs this there. What it starts, threads and programs, is there too.
+    /// Runs `work` in the namespace. Threads and processes that it starts inherit the namespace.
     pub(crate) fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let (tell, told) = channel();
         let job = Box::new(move || drop(tell.send(work())));
         self.jobs.send(job).unwrap();
-        told.recv().expect("what was run in a namespace failed")
+        told.recv().expect("the job in the network namespace panicked")
     }
 
     pub(crate) fn ip(&self, words: &str) {
@@ -57,7 +57,7 @@ impl Space {
         assert!(ran.status.success(), "{why}");
     }
 
-    /// Gives both a card, with addresses of both families.
+    /// Connects two namespaces with a veth pair, and gives each end an IPv4 and an IPv6 address.
     pub(crate) fn plug(&self, card: &str, own: [&str; 2], other: &Self, others: [&str; 2]) {
         let id = &other.id;
         self.ip(&format!(
@@ -65,13 +65,13 @@ impl Space {
         ));
         for (space, card, addresses) in [(self, card, own), (other, "en0", others)] {
             space.ip(&format!("address add {} dev {card}", addresses[0]));
-            // What another has is not looked for: there is nobody else.
+            // Duplicate address detection is skipped, because the link has no other hosts.
             space.ip(&format!("address add {} dev {card} nodad", addresses[1]));
             space.ip(&format!("link set {card} up"));
         }
     }
 
-    /// `nft`'s answer, or its complaint.
+    /// Runs `nft`, and returns its stdout on success or its stderr on failure.
     pub(crate) fn nft(&self, words: &[&str], rules: &str) -> Result<String, String> {
         let scratch = Scratch::new();
         let file = scratch.path().join("rules.nft");
@@ -81,7 +81,7 @@ impl Space {
         if words.last() == Some(&"-f") {
             command.arg(&file);
         }
-        let ran = self.run(move || command.output().expect("run nft"));
+        let ran = self.run(move || command.output().expect("cannot run nft"));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if ran.status.success() {
             Ok(text(&ran.stdout))
@@ -94,12 +94,13 @@ impl Space {
         self.nft(&["-f"], rules)
     }
 
-    /// Every rule of every table.
+    /// Returns the complete nftables ruleset.
     pub(crate) fn rules(&self) -> String {
         self.nft(&["-s", "list", "ruleset"], "").unwrap()
     }
 
-    /// Listens on these ports, for both families, and answers with the address that a client has here.
+    /// Listens on `ports` over IPv4 and IPv6, and sends each client its source address as seen from
+    /// this namespace.
     pub(crate) fn serve(&self, ports: &[u16]) {
         for port in ports.iter().copied() {
             let listener = self.run(move || TcpListener::bind(("::", port)).unwrap());
@@ -115,7 +116,8 @@ impl Space {
         }
     }
 
-    /// As whom a client there is seen at an address, all ports at once; of those that do not answer, none.
+    /// Connects to all `ports` of `ip` in parallel. Returns each port that responded, with the
+    /// source address that the server saw.
     pub(crate) fn reaches(&self, ip: IpAddr, ports: &[u16]) -> Vec<(u16, String)> {
         let ports = ports.to_vec();
         let ask = move |port: u16| {

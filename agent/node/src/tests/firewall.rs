@@ -1,4 +1,4 @@
-//! The planner's rules on nftables itself, between machines made of network namespaces.
+//! Tests the planner's firewall rules on real nftables, with network namespaces as machines.
 
 mod real;
 
@@ -7,12 +7,13 @@ use machine_plan::render;
 
 use crate::testing::space::Space;
 
-/// The rules of a machine of this role whose node's subnet is its own link's.
+/// Renders the firewall rules of a machine with this role, whose node subnet is the subnet of its
+/// own link.
 fn rules(role: &str, machine: &str, cluster: &str) -> String {
     rules_beside(&[], role, machine, cluster)
 }
 
-/// The same where other control planes are known.
+/// Like `rules`, but with the addresses of other control planes.
 fn rules_beside(control_planes: &[&str], role: &str, machine: &str, cluster: &str) -> String {
     let text = format!(
         "apiVersion: machined/v1\nkind: MachineConfig\nmachine:\n  role: {role}\n  hostname: n1\n{machine}\

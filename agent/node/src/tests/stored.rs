@@ -1,4 +1,5 @@
-//! What machines have stored with earlier releases opens whole in this one: see `tests/stored/README.md`.
+//! Tests that this release can read all data that machines stored with earlier releases. See
+//! `tests/stored/README.md`.
 
 mod real;
 
@@ -12,7 +13,7 @@ use crate::testing::{Scratch, kubernetes_version};
 
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/10840ad");
 
-/// The ledger of then, copied below a folder.
+/// Copies the stored ledger into `folder` and opens it.
 fn ledger(folder: &Path) -> Arc<Ledger> {
     let copy = folder.join("ledger");
     std::fs::create_dir_all(&copy).unwrap();
@@ -20,7 +21,7 @@ fn ledger(folder: &Path) -> Arc<Ledger> {
         let file = file.unwrap();
         std::fs::copy(file.path(), copy.join(file.file_name())).unwrap();
     }
-    // As a machine reads it that boots this release with what it had.
+    // Open the ledger as a machine does when it boots this release with its old state.
     let ledger = Ledger::open(&copy, crate::boot::clock()).unwrap();
     Arc::new(
         ledger.on_image(
@@ -52,7 +53,7 @@ fn a_ledger_of_version_1_opens_with_its_generations_and_what_it_remembers() {
     );
 
     let order = ledger.bootstrap_order().unwrap().unwrap();
-    assert_eq!(order.state, OrderState::Done, "no second cluster");
+    assert_eq!(order.state, OrderState::Done, "the machine must not bootstrap a second cluster");
     let membership = ledger.membership().unwrap().unwrap();
     assert_eq!(membership.id, MemberId(0x4af4_8dd2_cb96_a4fd));
     assert!(membership.voter);

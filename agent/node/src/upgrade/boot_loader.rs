@@ -145,10 +145,10 @@ mod tests {
         }
     }
 
-    /// What the boot loader would start now.
+    /// Returns the image that the boot loader would boot now.
     fn starts(root: &Path) -> String {
         starts::first(&list(root).unwrap()).map_or_else(
-            || "an image by itself".to_owned(),
+            || "an image without a boot entry".to_owned(),
             |start| start.what.image.clone(),
         )
     }
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn whenever_the_power_goes_one_whole_system_starts() {
         use crate::durable::steps;
-        // Another version is tried and kept, or refused.
+        // Add a trial entry for a new version, then mark it as good or as failed.
         for good in [true, false] {
             for count in 0.. {
                 let root = tempfile::tempdir().unwrap();
@@ -179,14 +179,14 @@ mod tests {
                     ["old", "new"].contains(&now.as_str()),
                     "after step {count}: {now}"
                 );
-                // Whoever goes on finds it as it is.
+                // An entry that is marked as good must remain after every step.
                 let there = all(root).unwrap();
                 assert!(
                     there.iter().any(|start| start.proof == Proof::Kept),
                     "after step {count}: {there:?}"
                 );
                 if ended.is_ok() {
-                    assert!(count > 5, "it takes some steps");
+                    assert!(count > 5, "the change must take more than five disk steps");
                     assert_eq!(now, if good { "new" } else { "old" });
                     break;
                 }
@@ -209,7 +209,7 @@ mod tests {
         let there = all(root).unwrap();
         let numbers: Vec<_> = there.iter().map(|start| start.number).collect();
         assert_eq!(numbers, [1, 3]);
-        assert!(there[1].is_try(), "whether it was refused is not known");
+        assert!(there[1].is_try(), "the entry must be on trial again, because it is unknown whether it failed");
         durable::replace(
             &root.join(ENTRIES).join("machined-arguments+2.conf"),
             b"efi /x",

@@ -136,7 +136,7 @@ mod tests {
         put("").unwrap();
         assert!(
             !root.join("loader").exists(),
-            "nothing is written for nothing"
+            "no boot entry is written if no arguments are configured"
         );
         put("a=1 b").unwrap();
         put("a=1 b").unwrap();
@@ -149,12 +149,12 @@ mod tests {
 
         boot_loader::rename(root, &first, &first.refused()).unwrap();
         let why = put("a=1 b").unwrap_err().to_string();
-        assert!(why.contains("did not come up"), "{why}");
+        assert!(why.contains("failed to boot with the configured kernel arguments"), "{why}");
         put("a=1").unwrap();
         assert_eq!(
             starts(root),
             ["machined-000002+3-0.conf"],
-            "others are tried"
+            "different arguments get a new trial entry"
         );
         let second = boot_loader::all(root).unwrap().remove(0);
         boot_loader::keep(root, &second).unwrap();
@@ -179,7 +179,7 @@ mod tests {
         };
         boot_loader::add(root, &Start::next(&[], what, HEARD)).unwrap();
         let why = put(root, &image(), "a=1", HEARD).unwrap_err().to_string();
-        assert!(why.contains("1.2.0 has to prove itself"), "{why}");
+        assert!(why.contains("until version 1.2.0 has passed its post-upgrade health checks"), "{why}");
     }
 
     #[test]
@@ -202,7 +202,7 @@ mod tests {
                 "after step {count}"
             );
             if !ended {
-                assert!(count > 2, "it takes some steps");
+                assert!(count > 2, "the change must take more than two disk steps");
                 break;
             }
         }

@@ -419,7 +419,7 @@ mod tests {
             ..Record::default()
         };
         record.write(&path).unwrap();
-        // A later agent says more.
+        // Unknown fields, as written by a newer agent, are ignored.
         let text =
             std::fs::read_to_string(&path)
                 .unwrap()
@@ -431,13 +431,13 @@ mod tests {
 
         let outcome =
             |running: &str, tried| record.clone().seen_by(version(running), tried).outcome;
-        assert_eq!(outcome("1.2.0", true), None, "it proves itself");
+        assert_eq!(outcome("1.2.0", true), None, "the new version is still on trial");
         assert!(
             outcome("1.2.0", false).unwrap().kept,
-            "the power went before that was written down"
+            "power failed before the outcome was recorded"
         );
         let back = outcome("1.1.0", false).unwrap();
-        assert!(!back.kept && back.why.contains("did not start"), "{back:?}");
+        assert!(!back.kept && back.why.contains("failed to boot"), "{back:?}");
         let waits = Record {
             boot: boot::boot_id(),
             ..record.clone()
@@ -445,7 +445,7 @@ mod tests {
         assert_eq!(
             waits.seen_by(version("1.1.0"), false).outcome,
             None,
-            "the machine has yet to restart"
+            "the machine has not rebooted yet"
         );
         let kept = Record {
             outcome: outcome("1.2.0", false),

@@ -1,3 +1,5 @@
+//! Tests the audit log: its entries, rotation, write failures and the rate limit for denied calls.
+
 use super::*;
 use crate::api::peer::PeerIdentity;
 
@@ -19,7 +21,7 @@ async fn change_is_not_confirmed_without_its_line() {
     assert!(
         error
             .message()
-            .contains("done as generation 7, but the audit log failed"),
+            .contains("was applied as generation 7, but writing the audit log failed"),
         "{error}"
     );
 }
@@ -87,7 +89,7 @@ async fn large_files_are_put_aside_and_old_ones_go() {
 async fn what_cannot_be_written_is_told() {
     let directory = tempfile::tempdir().unwrap();
     let board = Arc::new(Board::default());
-    // A directory in its place: opening it for writing fails.
+    // The log path is a directory, so opening it for writing fails.
     let audit = Audit::new(directory.path(), Arc::clone(&board));
     assert!(audit.append(record()).await.is_err());
     audit.note(record()).await;

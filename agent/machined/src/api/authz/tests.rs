@@ -1,3 +1,5 @@
+//! Tests which role may call each API method.
+
 use prost::Message;
 use prost_types::FileDescriptorSet;
 
@@ -31,8 +33,8 @@ fn peer(role: Option<Role>) -> Peer {
     Peer::new(([127, 0, 0, 1], 1).into(), Some(identity), [0; 32])
 }
 
-/// Every method there is, with its role stated a second time: a method that is added, or moves,
-/// fails here until somebody says who may call it.
+/// Lists the role of every method a second time, so that a new method or a changed role fails this
+/// test until someone decides who may call the method.
 #[test]
 fn every_method_has_the_role_stated_here() {
     let stated = |path: &str| {
@@ -70,7 +72,7 @@ fn every_method_has_the_role_stated_here() {
             | ("machine.v1.RolloutService", "GetRollout") => READER,
             ("machine.v1.RolloutService", "PauseRollout" | "AbortRollout") => OPERATOR,
             ("machine.v1.RolloutService", "StartRollout" | "ResumeRollout" | "GetRelease") => ADMIN,
-            _ => panic!("{path}: say who may call it"),
+            _ => panic!("{path}: add the role that may call this method to this test"),
         }
     };
     let methods = methods();
@@ -86,7 +88,7 @@ fn the_table_names_methods_that_exist() {
     for (path, _) in TABLE {
         let known = methods.iter().any(|m| m == path) || path.starts_with("/grpc.reflection.v1.");
         let known = known || super::super::metrics::is_plain(path);
-        assert!(known, "{path} is no method");
+        assert!(known, "{path} is not an API method");
     }
 }
 
@@ -129,7 +131,7 @@ fn greater_roles_may_do_what_lesser_ones_may() {
     stranger.set_proved();
     assert!(
         check(Some(&stranger), health).is_err(),
-        "a code is no certificate"
+        "the enrolment code must not replace a client certificate"
     );
 }
 
@@ -149,7 +151,7 @@ fn the_greatest_organization_counts() {
 fn the_threat_model_says_who_may_call_what() {
     let rows = [
         (
-            "any certificate of the machine authority",
+            "any certificate issued by the machine CA",
             Access::Authenticated,
         ),
         ("a machine of the cluster", Access::Machine),

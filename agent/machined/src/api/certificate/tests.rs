@@ -1,3 +1,5 @@
+//! Tests `SignCertificate`, with which machines request their certificates from a control plane.
+
 use machine_pki::{Issued, SigningRequest, inspect, issued_by, key_matches};
 use machine_plan::observed::{KnownBy, PeerSeen, Probe};
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -26,7 +28,7 @@ const API: i32 = v1::CertificatePurpose::MachineApi as i32;
 async fn a_machine_gets_its_own_names_and_the_address_it_called_from() {
     let caller = cluster().machine("w1");
     let own = inspect(&caller.certificate_pem).unwrap();
-    // What the request says of itself is not believed.
+    // The name in the CSR is not trusted.
     let asked = SigningRequest::generate("cp1").unwrap();
     let certificate = ask(&caller, asked.csr_pem, API).await.unwrap();
     assert!(issued_by(
@@ -66,7 +68,8 @@ fn the_address_of_a_call_is_in_the_servers_certificate_alone() {
     };
     assert!(sign(v1::CertificatePurpose::MachineApi, &[]));
     assert!(!sign(v1::CertificatePurpose::MachineIdentity, &[]));
-    // Whoever calls from another machine's address is not that machine.
+    // A caller does not get an address that belongs to another machine, even if it calls from that
+    // address.
     assert!(!sign(v1::CertificatePurpose::MachineApi, &[away]));
 }
 
@@ -96,17 +99,17 @@ fn nobody_is_signed_where_another_machine_is() {
     observed.kube.peers = Probe::Seen(peers.into());
     let claimed = claimed(&config, &[ip("10.0.0.13")], Some(&observed), "w2");
     let others = [
-        "10.0.0.41",    // etcd's machine
+        "10.0.0.41",    // a dedicated etcd machine
         "10.0.0.12",    // a control plane
-        "fd00::12",     // its other family
-        "192.168.7.11", // the signer's other card
-        "10.0.0.13",    // one that is remembered
+        "fd00::12",     // its IPv6 address
+        "192.168.7.11", // the signer's second NIC
+        "10.0.0.13",    // a control plane from the ledger
         "10.0.2.15",    // the endpoint
     ];
     for other in others {
         assert!(claimed.contains(&ip(other)), "{other}");
     }
-    assert!(!claimed.contains(&ip("10.0.0.9")), "its own");
+    assert!(!claimed.contains(&ip("10.0.0.9")), "the caller's own address must not be excluded");
 }
 
 #[test]
@@ -142,7 +145,7 @@ fn a_kubelets_certificate_is_its_nodes_and_none_is_signed_while_the_cluster_is_m
     assert_eq!(sign(true).unwrap_err().code(), Code::Unavailable);
 }
 
-/// The machine w2, from an address.
+/// Returns machine w2 as a peer that calls from `address`.
 fn from(address: std::net::IpAddr) -> Peer {
     let caller = cluster().machine("w2");
     let der = rustls_pki_types::pem::PemObject::from_pem_slice(caller.certificate_pem.as_bytes());
@@ -169,7 +172,8 @@ async fn a_servers_certificate_asks_for_nothing() {
         certificate_pem,
         key: asked.key,
     };
-    // TLS itself refuses it as a client's: no call is ever made.
+    // The TLS handshake rejects a server certificate from a client, so the call never reaches the
+    // handler.
     let served = served().await;
     let asked = SigningRequest::generate("w1").unwrap();
     let answer = match channel(served.address, Some(&stolen)).await {

@@ -90,7 +90,8 @@ mod tests {
         assert!(refused.message().contains("default/old"), "{refused}");
         *control.sealed.lock().unwrap() = uses.key.clone();
         assert_eq!(give(&forgets).await.unwrap(), 4);
-        // Nor by going back to where the key was not known.
+        // A rollback goes through the same check. Generation 2 already has the new key, so rolling
+        // back to it is allowed.
         assert!(asked_before(&ledger, 2, &control).await.is_ok());
     }
 }

@@ -1,3 +1,5 @@
+//! Tests applying and rolling back configs, and the settings that a config change must not alter.
+
 use super::*;
 use crate::api::fixture::{FakeNodeControl, cluster, configured};
 
@@ -139,9 +141,9 @@ async fn refused_and_dry_requests_leave_a_pending_try_alone() {
     };
     assert!(applied(&ledger, unknown).await.is_err());
 
-    assert_eq!(ledger.list().len(), 2, "the ledger was not written");
-    assert_eq!(ledger.pending_try().unwrap().0, 2, "the try still pends");
-    // Sending what was in force before is how to call it off at once.
+    assert_eq!(ledger.list().len(), 2, "no generation may be added");
+    assert_eq!(ledger.pending_try().unwrap().0, 2, "the tried config must still be pending");
+    // Applying the previous config cancels try mode immediately.
     let back = applied(&ledger, request(&cluster().control_plane))
         .await
         .unwrap();
@@ -215,8 +217,8 @@ fn whose_etcd_it_is_never_changes() {
     let [own, one, other] = [String::new(), at("a.example"), at("b.example")]
         .map(|external| machine_config::read(format!("{own}{external}").as_bytes()).unwrap());
     for (old, new, words) in [
-        (&own, &one, "is in etcd on its control planes"),
-        (&one, &own, "is in an etcd outside of it"),
+        (&own, &one, "is stored in etcd on the control planes"),
+        (&one, &own, "is stored in an external etcd"),
     ] {
         let refused = same_machine(old, new).unwrap_err();
         assert!(refused.to_string().contains(words), "{refused}");
@@ -237,10 +239,10 @@ fn whether_etcd_is_on_machines_of_its_own_never_changes_and_where_these_are_does
     let external = "  etcd: {external: {endpoints: ['https://a.example:2379']}}\n";
     let cp = "role: controlplane";
     for (old, new, words) in [
-        ("", one, "is not in etcd on machines of its own"),
-        (one, "", "is in etcd on machines of its own"),
-        (one, external, "is in etcd on machines of its own"),
-        (external, one, "is not in etcd on machines of its own"),
+        ("", one, "is not stored on dedicated etcd machines"),
+        (one, "", "is stored on dedicated etcd machines"),
+        (one, external, "is stored on dedicated etcd machines"),
+        (external, one, "is not stored on dedicated etcd machines"),
     ] {
         let refused = same_machine(&with(cp, old), &with(cp, new)).unwrap_err();
         assert!(refused.to_string().contains(words), "{refused}");
@@ -262,9 +264,9 @@ fn as_what_etcd_runs_never_changes() {
     let nothing_said = machine_config::read(cluster().config.as_bytes()).unwrap();
     let [pod, unit] = ["pod", "unit"].map(|run_as| as_what(&cluster().config, run_as));
     for (old, new, words) in [
-        (&pod, &unit, "is a pod, and does not become a unit"),
-        (&nothing_said, &unit, "is a pod, and does not become a unit"),
-        (&unit, &nothing_said, "is a unit, and does not become a pod"),
+        (&pod, &unit, "runs as a pod, and cannot be converted to a unit"),
+        (&nothing_said, &unit, "runs as a pod, and cannot be converted to a unit"),
+        (&unit, &nothing_said, "runs as a unit, and cannot be converted to a pod"),
     ] {
         let refused = same_machine(old, new).unwrap_err();
         assert!(
@@ -274,7 +276,7 @@ fn as_what_etcd_runs_never_changes() {
         assert!(refused.to_string().contains(words), "{refused}");
     }
     same_machine(&nothing_said, &pod).unwrap();
-    // A worker has none: what its document says of members is all the same to it.
+    // A worker has no etcd member, so `runAs` may change in its config.
     let config = cluster()
         .config
         .replace("role: controlplane", "role: worker");
@@ -303,7 +305,7 @@ fn etcd_is_never_older_than_its_data() {
     assert!(
         refused
             .to_string()
-            .contains("etcd 3.6 would run, which does not open the data of etcd 3.7"),
+            .contains("would run etcd 3.6, which cannot open the data of etcd 3.7"),
         "{refused}"
     );
     for (old, new) in [
@@ -313,10 +315,10 @@ fn etcd_is_never_older_than_its_data() {
     ] {
         same_etcd(&old, &new, false).unwrap();
     }
-    // Whoever tries it goes back.
+    // Try mode is refused, because reverting the config would downgrade etcd.
     let (old, new) = (with("v1.36.0", registry), with("v1.36.0", embedded));
     let refused = same_etcd(&old, &new, true).unwrap_err();
-    assert!(refused.to_string().contains("cannot be tried"), "{refused}");
+    assert!(refused.to_string().contains("cannot upgrade to etcd 3.7 in try mode"), "{refused}");
     same_etcd(&old, &old, true).unwrap();
 }
 
@@ -342,18 +344,18 @@ fn what_was_written_stays_readable() {
     for (old, new, tried, expected) in [
         (&with, &with, true, None),
         (&without, &with, false, None),
-        (&without, &with, true, Some("cannot be tried")),
-        (&with, &without, false, Some("could not be read")),
-        (&with, &another, false, Some("could not be read")),
-        // In steps, and back.
+        (&without, &with, true, Some("cannot introduce an encryption key in try mode")),
+        (&with, &without, false, Some("would become unreadable")),
+        (&with, &another, false, Some("would become unreadable")),
+        // Rotating one step at a time is allowed in both directions.
         (&with, &learns, false, None),
         (&learns, &uses, true, None),
         (&uses, &learns, true, None),
         (&uses, &another, false, None),
         (&another, &uses, false, None),
-        // Two steps at once.
-        (&with, &uses, true, Some("cannot be tried")),
-        (&learns, &another, false, Some("could not be read")),
+        // Skipping a step is refused in these cases.
+        (&with, &uses, true, Some("cannot introduce an encryption key in try mode")),
+        (&learns, &another, false, Some("would become unreadable")),
     ] {
         let why = refused(old, new, tried);
         let fits = why

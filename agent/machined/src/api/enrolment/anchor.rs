@@ -125,7 +125,7 @@ mod tests {
     fn read(parts: &[&str]) -> Result<Credentials, AnchorError> {
         match Anchor::from_bundle(&Secret::new(parts.join("\n")))? {
             Anchor::Credential(credentials) => Ok(credentials),
-            Anchor::Code { .. } => unreachable!("a bundle is no code"),
+            Anchor::Code { .. } => unreachable!("an enrolment bundle never yields an enrolment code"),
         }
     }
 

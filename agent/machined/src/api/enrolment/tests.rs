@@ -1,3 +1,6 @@
+//! Tests the enrolment API of a machine in maintenance mode over real TLS, with an enrolment code
+//! and with an enrolment bundle.
+
 use machine_pki::code::{EnrolmentCode, Side};
 use machined_proto::v1::enrolment_service_client::EnrolmentServiceClient;
 use machined_proto::v1::machine_service_client::MachineServiceClient;
@@ -105,7 +108,7 @@ async fn by_code_from_end_to_end() {
         .unwrap();
     assert!(
         code.verify(Side::Machine, &exporter, &answer),
-        "the machine proves itself too"
+        "the machine must also prove that it knows the code"
     );
 
     assert_eq!(
@@ -128,7 +131,7 @@ async fn by_code_from_end_to_end() {
     .unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     let problems = v1::Problems::decode(refused.details()).unwrap().problems;
-    assert!(problems.len() > 1, "all problems at once: {problems:?}");
+    assert!(problems.len() > 1, "all problems must be reported at once: {problems:?}");
     assert!(problems.iter().any(|p| p.line == 3), "{problems:?}");
 
     let refused = enrol(&mut client, &cluster().config, false)
@@ -137,7 +140,7 @@ async fn by_code_from_end_to_end() {
     assert_eq!(
         refused.code(),
         Code::FailedPrecondition,
-        "no machine authority"
+        "a config without a machine CA must be rejected"
     );
 
     assert_eq!(
@@ -165,7 +168,7 @@ async fn a_stranger_is_not_even_read() {
     let machine = by_a_code().await;
     let (channel_, exporter) = channel(machine.address, None).await.unwrap();
     let mut client = EnrolmentClient::new(channel_.clone());
-    // Nonsense and a good document get the same answer: neither was looked at.
+    // An invalid and a valid config get the same response, because neither is parsed.
     for document in ["nonsense: [", &cluster().control_plane] {
         for dry_run in [true, false] {
             let refused = enrol(&mut client, document, dry_run).await.unwrap_err();
@@ -197,7 +200,7 @@ async fn a_stranger_is_not_even_read() {
     assert!(machine.ledger.current().is_none());
     assert!(
         machine.audit().contains("stranger"),
-        "wrong proofs are written down"
+        "a wrong proof must be in the audit log"
     );
 }
 
@@ -220,7 +223,7 @@ async fn a_proof_belongs_to_one_connection() {
     assert_eq!(replayed.code(), Code::Unauthenticated);
 }
 
-/// Sits between the two with a certificate of its own and passes on what both say.
+/// Starts a TLS proxy with its own certificate that forwards traffic in both directions.
 async fn man_in_the_middle(
     machine: std::net::SocketAddr,
     seen: tokio::sync::oneshot::Sender<[u8; 32]>,
@@ -255,7 +258,7 @@ async fn a_man_in_the_middle_convinces_neither_side() {
     let mut client = EnrolmentClient::new(channel_);
     let code = machine.code();
 
-    // The machine does not take the operator's proof: it was made for another connection.
+    // The machine rejects the operator's proof, because the proof is bound to another connection.
     let refused = prove(&mut client, &code.proof(Side::Client, &exporter))
         .await
         .unwrap_err();
@@ -266,7 +269,8 @@ async fn a_man_in_the_middle_convinces_neither_side() {
     assert_eq!(refused.code(), Code::Unauthenticated);
     assert!(machine.ledger.current().is_none());
 
-    // Nor would the operator take the machine's, had it been made for the man in the middle.
+    // The operator would likewise reject a proof that the machine made for its connection to the
+    // proxy.
     let theirs = sees.await.unwrap();
     assert_ne!(theirs, exporter);
     assert!(!code.verify(
@@ -289,7 +293,7 @@ async fn a_used_code_is_refused() {
     prove(&mut second, &code.proof(Side::Client, &other))
         .await
         .unwrap();
-    // Two at once: one is first, the other is told, or finds the server gone.
+    // One call wins. The other gets an error, or finds that the server has stopped.
     let document = &cluster().control_plane;
     let (one, two) = tokio::join!(
         enrol(&mut first, document, false),
@@ -307,7 +311,7 @@ async fn a_used_code_is_refused() {
     assert_eq!(machine.ledger.list().len(), 1);
     assert!(
         channel(machine.address, None).await.is_err(),
-        "nobody listens any more"
+        "the enrolment server must have stopped listening"
     );
 }
 
@@ -320,7 +324,7 @@ async fn by_credential_only_an_administrator_enrols() {
     let machine = with(anchor(), Codes::default()).await;
     assert!(
         refused_by_tls(machine.address, None).await,
-        "no certificate"
+        "a client without a certificate must be rejected"
     );
     let stranger =
         machine_pki::Authority::generate(machine_pki::AuthorityKind::Machine, SystemTime::now())
@@ -328,7 +332,7 @@ async fn by_credential_only_an_administrator_enrols() {
     let forged = fixture::client(&stranger, "eve", "machined:admin");
     assert!(
         refused_by_tls(machine.address, Some(&forged)).await,
-        "another authority"
+        "a certificate from another CA must be rejected"
     );
 
     let operator = cluster().client("olga", "machined:operator");
@@ -345,7 +349,7 @@ async fn by_credential_only_an_administrator_enrols() {
     assert_eq!(
         refused.code(),
         Code::FailedPrecondition,
-        "there is no code to prove"
+        "a machine with an enrolment bundle has no code to prove"
     );
     assert_eq!(
         enrol(&mut client, &cluster().control_plane, false)
@@ -360,8 +364,8 @@ async fn by_credential_only_an_administrator_enrols() {
     assert_eq!(machine.ledger.current().unwrap().generation.by, "alice");
 }
 
-/// With TLS 1.3 the client's side of the handshake ends before the server has judged the
-/// certificate: the refusal shows in the first call.
+/// In TLS 1.3, the client finishes its handshake before the server verifies the client certificate,
+/// so a rejection shows up only in the first call.
 async fn refused_by_tls(
     address: std::net::SocketAddr,
     certificate: Option<&machine_pki::Issued>,
@@ -429,7 +433,7 @@ async fn a_silent_connection_does_not_hold_the_server_up() {
         .unwrap();
     machine.stop.cancel();
     let ended = tokio::time::timeout(2 * server::DRAIN, machine.task).await;
-    assert_eq!(ended.expect("it ends").unwrap().unwrap(), Ended::Stopped);
+    assert_eq!(ended.expect("the server must stop").unwrap().unwrap(), Ended::Stopped);
 }
 
 #[tokio::test]
@@ -441,7 +445,7 @@ async fn a_caller_who_hangs_up_changes_nothing_half() {
     prove(&mut client, &code.proof(Side::Client, &exporter))
         .await
         .unwrap();
-    // Hung up on as soon as the document is on its way: whatever arrived is finished.
+    // Disconnect just after sending the config. If the config arrived, the enrolment must complete.
     let call = async move { enrol(&mut client, &cluster().control_plane, false).await };
     let _ = tokio::time::timeout(std::time::Duration::from_millis(3), call).await;
     let ended = tokio::time::timeout(std::time::Duration::from_secs(2), machine.task).await;

@@ -340,7 +340,7 @@ mod tests {
             let received = receive(&ledger, &wish, parts(damaged, 100)).await;
             assert!(received.is_err() && !path.exists(), "{}", damaged.len());
         }
-        // A digest that fits a file that is none.
+        // The declared SHA-256 matches the file, but the snapshot's own trailing digest is wrong.
         let mut other = bytes.clone();
         let last = other.len() - 1;
         other[last] ^= 1;
@@ -360,7 +360,7 @@ mod tests {
                 .map(|file| (file.file_name(), size(&file)))
                 .collect::<Vec<_>>()
         };
-        // Half of it, and then the client hangs up, or is silent.
+        // The client sends half of the snapshot, then stalls or disconnects.
         let half = || parts(&bytes[..500], 100).chain(futures_util::stream::pending());
         std::fs::remove_file(&path).unwrap();
         {
@@ -374,13 +374,13 @@ mod tests {
                 ended = &mut call => panic!("{ended:?}"),
                 arrived = timeout(SILENCE / 2, arrived) => arrived.unwrap(),
             }
-            // It is sent again while nobody has noticed that the client is gone.
+            // The client retries before the server has noticed that the first upload is dead.
             receive(&ledger, &wish, parts(&bytes, 100)).await.unwrap();
             assert_eq!(files().len(), 2);
         }
         use std::os::unix::fs::PermissionsExt;
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(files().len(), 1, "nothing half is left");
+        assert_eq!(files().len(), 1, "no partial file may remain");
         for (sha256, bytes) in [("aa", 544), (&wish.sha256[..], 512), (&wish.sha256[..], 32)] {
             let sha256 = sha256.to_owned();
             let wish = v1::EtcdRecoverWish {

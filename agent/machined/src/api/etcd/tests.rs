@@ -1,3 +1,5 @@
+//! Tests the etcd calls of the machine API against a fake node.
+
 use machine_node::etcd::backup::folder::Folder;
 use machine_node::ledger::Acceptance;
 use machine_node::testing::Scratch;
@@ -21,7 +23,8 @@ async fn admin(served: &Served) -> MachineServiceClient<Channel> {
     MachineServiceClient::new(channel(served.address, Some(&certificate)).await.unwrap().0)
 }
 
-/// Members cp1 and so on: MiB in use of 100, or silence.
+/// Builds an observed etcd with members cp1, cp2 and so on. Each item of `used` is the MiB in use
+/// of a 100 MiB database, or `None` for an unreachable member.
 fn seen(used: &[Option<u64>], read: bool) -> EtcdSeen {
     let member = |(index, used): (usize, &Option<u64>)| {
         let id = index as u64 + 1;
@@ -81,16 +84,16 @@ async fn a_defragmentation_is_one_after_the_other_the_leader_last_and_never_wher
     for (etcd, words) in [
         (
             seen(&[Some(10), Some(10), None], true),
-            "etcd is not well: cp3 does not answer",
+            "etcd is unhealthy, because each member is unavailable during its defragmentation: etcd member cp3 is not responding",
         ),
         (
             seen(&[Some(10), None, None], false),
-            "etcd serves nothing: no quorum",
+            "etcd is not serving requests: no quorum",
         ),
-        (seen(&[Some(10)], true), "it is the only member"),
+        (seen(&[Some(10)], true), "etcd has only one member"),
         (
             seen(&[Some(10), Some(10)], true),
-            "only 1 of etcd's 2 voters would answer",
+            "only 1 of 2 etcd voters would respond",
         ),
     ] {
         set(etcd);
@@ -100,19 +103,19 @@ async fn a_defragmentation_is_one_after_the_other_the_leader_last_and_never_wher
     set(seen(&[Some(10), Some(10), Some(70)], true));
     let told = defragment(&served, &[], false).await.unwrap();
     let order = [
-        "cp2: begun",
-        "cp2: done",
-        "cp3: left as it is: 30 %",
-        "cp1: cp2 leads now",
-        "cp1: begun",
-        "cp1: done",
+        "cp2: defragmenting;",
+        "cp2: defragmented from",
+        "cp3: skipped: only 30 %",
+        "cp1: transferred leadership to cp2",
+        "cp1: defragmenting;",
+        "cp1: defragmented from",
     ];
     assert_eq!(told.len(), order.len(), "{told:?}");
     for (told, words) in told.iter().zip(order) {
         assert!(told.starts_with(words), "{told}");
     }
     let told = defragment(&served, &["cp3"], true).await.unwrap();
-    assert!(told[0].starts_with("cp3: begun"), "{told:?}");
+    assert!(told[0].starts_with("cp3: defragmenting;"), "{told:?}");
     let refused = defragment(&served, &["cp9"], true).await.unwrap_err();
     assert!(refused.contains("no member cp9"), "{refused}");
     let done = served.control.done.lock().unwrap().join(", ");
@@ -137,7 +140,7 @@ async fn an_alarm_is_taken_back_once_its_cause_is_gone() {
     let status = client.etcd_status(v1::EtcdStatusRequest {}).await.unwrap();
     let findings = status.into_inner().findings;
     assert!(
-        findings[0].cause.contains("cp2 raises the alarm NOSPACE"),
+        findings[0].cause.contains("etcd member cp2 has raised the NOSPACE alarm"),
         "{findings:?}"
     );
     let refused = client.etcd_alarms(request(true, false)).await.unwrap_err();
@@ -177,7 +180,7 @@ async fn an_order_is_in_the_ledger_only_where_nothing_speaks_against_it() {
         .await
         .unwrap_err();
     assert!(
-        refused.message().contains("of 3 voters 2 answer"),
+        refused.message().contains("2 of 3 voters respond"),
         "{refused}"
     );
     let dry = v1::EtcdRecoverWish {
@@ -189,7 +192,7 @@ async fn an_order_is_in_the_ledger_only_where_nothing_speaks_against_it() {
         .await
         .unwrap()
         .into_inner();
-    assert!(told.refused.contains("etcd has its quorum") && !told.explanation.is_empty());
+    assert!(told.refused.contains("etcd has a quorum") && !told.explanation.is_empty());
     *served.control.seen.lock().unwrap() = Some(seen(&[Some(10), None, None], false));
     let told = client
         .etcd_recover(ask(dry, &[]))
@@ -241,15 +244,16 @@ async fn an_order_is_in_the_ledger_only_where_nothing_speaks_against_it() {
             .unwrap()
             .into_inner();
         let text = told.explanation.join("\n");
-        assert_eq!(text.contains("of another cluster"), told_of, "{text}");
+        assert_eq!(text.contains("is from another cluster"), told_of, "{text}");
         assert_eq!(
-            told.refused.contains("of another cluster"),
+            told.refused.contains("is from another cluster"),
             refused,
             "{}",
             told.refused
         );
     }
-    // Of before the key was replaced. To go back in time by force is no word about that.
+    // This Secret was encrypted before a key rotation. `force` does not override that check; only
+    // `without_key` does.
     let locked = v1::EncryptedSecret {
         name: "default/old".to_owned(),
         value: b"k8s:enc:secretbox:v1:key1:the nonce, and what another key has sealed".to_vec(),
@@ -299,7 +303,7 @@ async fn an_order_is_in_the_ledger_only_where_nothing_speaks_against_it() {
     assert_eq!(
         results.len(),
         5,
-        "a dry run is not written down: {results:?}"
+        "dry runs must not be in the audit log: {results:?}"
     );
 }
 
@@ -313,7 +317,7 @@ async fn who_leaves_or_discards_must_not_be_needed() {
     let ask = |discard, force| v1::EtcdLeaveRequest { discard, force };
     for discard in [false, true] {
         let refused = client.etcd_leave(ask(discard, false)).await.unwrap_err();
-        let words = "without cp1 there are 2 voters of which 1 answer";
+        let words = "without cp1, only 1 of the remaining 2 etcd voters respond";
         assert!(refused.message().contains(words), "{refused}");
     }
     assert!(served.ledger.etcd_order().unwrap().is_none());
@@ -324,21 +328,22 @@ async fn who_leaves_or_discards_must_not_be_needed() {
         .unwrap()
         .into_inner();
     assert!(left.order.starts_with("leave-"), "{left:?}");
-    // Out of the list, with its data still in place.
+    // The member has been removed from the list, but its data is still in place.
     let all = served.control.members.lock().unwrap().clone();
     *served.control.members.lock().unwrap() = all[1..].to_vec();
     let early = client.etcd_join(v1::EtcdJoinRequest {}).await.unwrap_err();
-    assert!(early.message().contains("just leaving"), "{early}");
+    assert!(early.message().contains("is leaving etcd and has not set its data aside"), "{early}");
     assert!(!served.ledger.etcd_order().unwrap().unwrap().done);
     *served.control.members.lock().unwrap() = all;
     client.etcd_join(v1::EtcdJoinRequest {}).await.unwrap();
     assert!(served.ledger.etcd_order().unwrap().unwrap().done);
-    // Whoever is silent until it has joined again is missed more than who has left.
+    // A discard is stricter than a leave: the member stays a voter, and is down until it has
+    // rejoined.
     *served.control.members.lock().unwrap() = seen(&[Some(1), Some(1)], true).listed();
     let refused = client.etcd_leave(ask(true, false)).await.unwrap_err();
-    let words = "only 1 of etcd's 2 voters would answer, and 2 are needed: machinectl etcd leave";
+    let words = "only 1 of 2 etcd voters would respond, and a quorum needs 2: run machinectl etcd leave";
     assert!(refused.message().contains(words), "{refused}");
-    // Nor is it silent in another's turn.
+    // A discard is also refused while another machine holds the maintenance lock.
     *served.control.members.lock().unwrap() = seen(&[Some(1), Some(1), Some(1)], true).listed();
     *served.control.needed.lock().unwrap() = Some("cp2 holds the maintenance lock".to_owned());
     let refused = client.etcd_leave(ask(true, false)).await.unwrap_err();
@@ -347,24 +352,25 @@ async fn who_leaves_or_discards_must_not_be_needed() {
         "{refused}"
     );
     *served.control.needed.lock().unwrap() = None;
-    // Two of before a recovery are no quorum to be kept, whichever cluster's member answers first.
+    // Two members from before a recovery are not a quorum worth preserving, whichever cluster's
+    // member responds first.
     let mut before = seen(&[Some(1), Some(1), None], true).listed();
     before[2].applied = Probe::Absent;
     *served.control.members.lock().unwrap() = before;
     let left = client.etcd_leave(ask(true, false)).await.unwrap();
     assert!(left.into_inner().order.starts_with("discard-"));
     let status = client.status(v1::StatusRequest {}).await.unwrap();
-    assert!(!status.into_inner().settled, "nothing is done about it yet");
+    assert!(!status.into_inner().settled, "the machine must not be settled while the discard is pending");
     client.etcd_join(v1::EtcdJoinRequest {}).await.unwrap();
-    // The recovered cluster has it no more.
+    // The recovered cluster no longer lists this member.
     let others = seen(&[Some(1), Some(1)], true).listed().split_off(1);
     *served.control.members.lock().unwrap() = others;
     let gone = client.etcd_leave(ask(false, false)).await.unwrap_err();
-    assert!(gone.message().contains("nothing to leave"), "{gone}");
-    // Which member it is may only have been forgotten.
+    assert!(gone.message().contains("is not an etcd member, so it cannot leave etcd"), "{gone}");
+    // The machine may still be a member that has only lost the record of its member ID.
     *served.control.forgot.lock().unwrap() = true;
     let refused = client.etcd_leave(ask(true, false)).await.unwrap_err();
-    assert!(refused.message().contains("does not remember"), "{refused}");
+    assert!(refused.message().contains("has no record of its etcd member ID"), "{refused}");
     *served.control.forgot.lock().unwrap() = false;
     let order = client
         .etcd_leave(ask(true, false))

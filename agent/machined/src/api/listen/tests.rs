@@ -1,3 +1,5 @@
+//! Tests the connection limits that keep one client from locking others out of the API.
+
 use super::*;
 
 #[test]
@@ -13,12 +15,12 @@ fn one_source_cannot_take_every_place() {
     assert_eq!(held.len(), PER_SOURCE);
     assert!(
         ConnectionLimit::enter(&limit, "10.0.2.2".parse().unwrap()).is_some(),
-        "others still get in"
+        "other sources must still get a slot"
     );
     held.pop();
     assert!(
         ConnectionLimit::enter(&limit, greedy).is_some(),
-        "a place is given back"
+        "a closed connection must free its slot"
     );
 }
 
@@ -34,9 +36,9 @@ fn who_finishes_no_handshake_keeps_nobody_out() {
         })
         .collect();
     assert_eq!(held.len(), HANDSHAKES);
-    let operator = enter(99).expect("the operator gets in");
+    let operator = enter(99).expect("the operator must get a slot");
     assert!(held[0].lost.is_cancelled() && !held[1].lost.is_cancelled());
-    // And stays, however many more come.
+    // The operator keeps the slot while more connections arrive.
     for host in 1..=60 {
         let _ = enter(host);
     }
@@ -63,7 +65,7 @@ fn unfinished_handshakes_are_bounded_and_everything_is_given_back() {
     let held: Vec<_> = (0..=255)
         .map_while(|n| ConnectionLimit::enter(&limit, from(n)))
         .collect();
-    assert_eq!(held.len(), 256, "the newest gets in");
+    assert_eq!(held.len(), 256, "the newest connection must always get a slot");
     assert_eq!(limit.lock().all.len(), HANDSHAKES);
     drop(held);
     assert_eq!(limit.lock().all.len(), 0);
@@ -91,10 +93,10 @@ fn a_greedy_host_keeps_nobody_of_its_own_ipv6_link_out() {
         };
         let held: Vec<_> = (0..1000).map_while(|_| enter("fd00::66")).collect();
         assert_eq!(held.len(), most);
-        let operator = enter("fd00::2").expect("the operator gets in");
+        let operator = enter("fd00::2").expect("the operator must get a slot");
         assert!(held[0].lost.is_cancelled());
         assert!(enter("fd00::66").is_none());
         assert!(!operator.lost.is_cancelled());
-        assert_eq!(limit.lock().all.len(), most, "the link has no more for it");
+        assert_eq!(limit.lock().all.len(), most, "the prefix must stay within its limit");
     }
 }

@@ -1,3 +1,5 @@
+//! Tests log streaming, with shell scripts in place of `journalctl`.
+
 use futures_util::StreamExt;
 
 use super::*;
@@ -108,7 +110,7 @@ echo '{"MESSAGE":"next"}'"#;
         .into_iter()
         .map(|line| line.unwrap().message)
         .collect();
-    assert_eq!(messages, ["<a record of more than 262144 bytes>", "next"]);
+    assert_eq!(messages, ["<omitted a journal record larger than 262144 bytes>", "next"]);
 }
 
 #[tokio::test]
@@ -135,14 +137,15 @@ async fn the_program_ends_with_the_stream() {
     assert!(process.exists());
     drop(stream);
     let gone = async {
-        // The runtime reaps it; a process that was only killed still has its folder.
+        // Wait until the runtime has reaped the process. A killed process keeps its `/proc`
+        // directory until then.
         while process.exists() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(10), gone)
         .await
-        .expect("it ends");
+        .expect("journalctl must exit");
 }
 
 #[tokio::test]

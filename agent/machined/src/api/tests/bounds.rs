@@ -1,4 +1,4 @@
-//! What a caller has, and what it may ask for, has its bounds.
+//! Tests the limits on a caller's connections, request sizes, request rate and access to secrets.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ async fn a_connection_ends_with_its_certificate() {
     let over = async { while let Ok(Some(_)) = events.message().await {} };
     tokio::time::timeout(Duration::from_secs(20), over)
         .await
-        .expect("what it follows ends");
+        .expect("the event stream must end");
     client.version(v1::VersionRequest {}).await.unwrap_err();
 }
 
@@ -43,14 +43,14 @@ async fn who_has_no_role_sends_little() {
         .check(HealthCheckRequest { service })
         .await
         .unwrap_err();
-    assert_ne!(refused.code(), Code::NotFound, "it was read");
+    assert_ne!(refused.code(), Code::NotFound, "the oversized request must not be read");
     let request = v1::SignCertificateRequest {
         csr_pem: "x".repeat(20 << 10),
         purpose: v1::CertificatePurpose::MachineApi.into(),
     };
     let sign = MachineClient::new(channel).sign_certificate(request).await;
     sign.unwrap_err();
-    assert!(served.audit().is_empty(), "it was read");
+    assert!(served.audit().is_empty(), "the oversized request must not be read");
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn one_machine_does_not_push_out_the_audit_log() {
     assert_eq!(codes[199], Some(Code::ResourceExhausted));
     let lines = served.audit().len();
     assert!(lines <= 120, "{lines} lines");
-    // Others are not asked to wait.
+    // Other machines are not rate-limited.
     let machine = cluster().machine("w2");
     let (w2, _) = channel(served.address, Some(&machine)).await.unwrap();
     MachineClient::new(w2)
@@ -177,7 +177,8 @@ async fn secrets_are_taken_out_of_logs_unless_an_admin_wants_them() {
     }
 }
 
-/// One address has as many connections as it gets, idle ones and ones that send nonsense, and an operator works from another.
+/// One address opens as many connections as it can, some idle and some sending garbage, while an
+/// operator connects from another address.
 #[tokio::test]
 async fn an_operator_gets_in_beside_a_crowd() {
     let served = served().await;

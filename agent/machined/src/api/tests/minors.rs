@@ -1,4 +1,5 @@
-//! Minors are raised, and what has to fit them afterwards.
+//! Tests minor version upgrades of Kubernetes and etcd, and which configs and OS versions a machine
+//! accepts afterwards.
 
 use std::sync::Arc;
 
@@ -10,14 +11,15 @@ use machine_plan::minors::{Has, Image};
 use super::*;
 use crate::api::fixture::served_of;
 
-/// A control plane's documents with these lines in place of the version.
+/// Returns the control plane's config with `lines` in place of the `kubernetesVersion` line.
 fn naming(lines: &str) -> String {
     let named = format!("  kubernetesVersion: {}\n", KubernetesVersion::NEWEST);
     assert!(cluster().control_plane.contains(&named));
     cluster().control_plane.replace(&named, lines)
 }
 
-/// Of version 1.1.0 with all minors, in a cluster of Kubernetes 1.35.
+/// Starts the API of a machine with OS version 1.1.0, whose image bundles Kubernetes 1.35 to 1.37.
+/// `lines` sets the cluster's version.
 async fn machine(lines: &str) -> Served {
     let image = Image::read("MACHINED_KUBERNETES=v1.37.3 v1.36.8 v1.35.12\nMACHINED_ETCD=v3.7.4");
     let ledger = |folder: &std::path::Path| {
@@ -42,7 +44,8 @@ async fn machine(lines: &str) -> Served {
     served
 }
 
-/// What is refused or waited for.
+/// Requests a minor version upgrade. Returns why it is refused or what it waits for, or an empty
+/// string if it is accepted.
 async fn raise(served: &Served, part: &str, minor: u32) -> String {
     let request = v1::RaiseMinorRequest {
         part: part.to_owned(),
@@ -93,25 +96,25 @@ async fn an_api_server_is_raised_after_a_copy_and_a_kubelet_by_a_reboot() {
     let served = machine("  kubernetesVersion: v1.35\n").await;
     assert_eq!(
         raise(&served, "api-server", 36).await,
-        "etcd's data is being copied"
+        "waiting for the pre-upgrade etcd backup"
     );
     *served.control.copied.lock().unwrap() = Some(Err("no room".to_owned()));
     assert_eq!(
         raise(&served, "api-server", 36).await,
-        "etcd's data was not copied: no room"
+        "the pre-upgrade etcd backup failed: no room"
     );
     *served.control.copied.lock().unwrap() = Some(Ok(()));
     served.control.system.lock().unwrap().on_trial = true;
     assert!(
         raise(&served, "api-server", 36)
             .await
-            .contains("has yet to prove itself")
+            .contains("still waiting for its post-upgrade health checks")
     );
     served.control.system.lock().unwrap().on_trial = false;
     assert!(
         raise(&served, "api-server", 37)
             .await
-            .contains("would leave v1.36 out")
+            .contains("would skip v1.36")
     );
     assert_eq!(desired(&served).await, [7, 35, 35, 35]);
 
@@ -125,7 +128,7 @@ async fn an_api_server_is_raised_after_a_copy_and_a_kubelet_by_a_reboot() {
     assert!(
         raise(&served, "kubelet", 36)
             .await
-            .contains("has yet to be ready")
+            .contains("API server is not ready yet")
     );
     served.ledger.change_pins(|pins| pins.tried(None)).unwrap();
     assert_eq!(raise(&served, "kubelet", 36).await, "");
@@ -166,7 +169,7 @@ async fn a_raised_machine_takes_no_system_and_no_config_that_its_minor_does_not_
             .await
             .unwrap_err()
             .message()
-            .contains("was raised since version 1.0.0 ran here")
+            .contains("was upgraded to a new minor version since OS version 1.0.0 ran on this machine")
     );
     let prepared = |kubernetes: &[u16]| {
         served.control.system.lock().unwrap().other_has = Some(Has {
@@ -181,7 +184,7 @@ async fn a_raised_machine_takes_no_system_and_no_config_that_its_minor_does_not_
             .await
             .unwrap_err()
             .message()
-            .ends_with("and this machine runs v1.37")
+            .ends_with("but this machine runs v1.37")
     );
     prepared(&[35, 37]);
     client.upgrade(back).await.unwrap();
@@ -197,7 +200,7 @@ async fn a_registrys_api_server_leaves_no_minor_out() {
         apply(&served, &lines("v1.37.1"))
             .await
             .unwrap_err()
-            .contains("leave a minor out")
+            .contains("would skip a minor version")
     );
 }
 
@@ -208,7 +211,7 @@ async fn a_control_plane_without_a_member_has_nothing_against_etcds_step() {
     assert_eq!(
         raise(&served, "api-server", 36).await,
         "",
-        "no copy is waited for"
+        "the upgrade must not wait for an etcd backup"
     );
     assert_eq!(desired(&served).await, [36, 35, 35]);
 }

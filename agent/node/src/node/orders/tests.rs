@@ -1,3 +1,5 @@
+//! Tests how machine operations (reboot, reset, upgrade) are accepted and stored.
+
 use super::*;
 use crate::durable::steps;
 use machine_plan::reset::Wipe;
@@ -41,7 +43,7 @@ fn a_disk_that_takes_nothing_prevents_no_order() {
         let id = agent.give(order(verb, false));
         steps::recorded();
         assert_eq!(id.ok(), agent.open().map(|open| open.id));
-        assert!(agent.in_progress() && machine.1.lock().unwrap()[0].starts_with("may end with"));
+        assert!(agent.in_progress() && machine.1.lock().unwrap()[0].starts_with("the operation may not survive"));
     }
 }
 
@@ -67,7 +69,7 @@ fn a_forced_reboot_puts_a_reset_off_and_no_upgrade_does() {
     assert!(!agent.in_progress() && !machine.agent().in_progress());
 }
 
-/// Later releases read it.
+/// The format must stay stable, because later releases read the record.
 #[test]
 fn the_record_of_a_reset_has_this_form_and_a_damaged_one_wipes_nothing() {
     let text = r#"{"id":"reset-1","by":"admin","ordered_ms":1,"verb":{"reset":{"etcd":true,"disks":[{"serial":"S1","wwn":"","bytes":9}],"quick":false}},"force":false,"drain_seconds":60,"budget_seconds":600}"#;
@@ -80,5 +82,5 @@ fn the_record_of_a_reset_has_this_form_and_a_damaged_one_wipes_nothing() {
     );
     durable::replace(&path, &text.as_bytes()[..90], 0o600).unwrap();
     assert_eq!(machine.agent().open(), None);
-    assert!(machine.1.lock().unwrap()[0].contains("is damaged"));
+    assert!(machine.1.lock().unwrap()[0].contains("ignoring the damaged operation record"));
 }

@@ -141,7 +141,7 @@ mod tests {
         }
         assert_eq!(noted(&kept, before), None);
         let again = noted(&kept, after).unwrap();
-        assert_eq!(again.last(), Some(&1), "the machine has run from it since");
+        assert_eq!(again.last(), Some(&1), "the count restarts because the machine has booted from the disk");
         assert!(noted(b"another form", after).is_some());
     }
 

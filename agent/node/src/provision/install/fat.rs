@@ -82,7 +82,7 @@ mod tests {
         assert!(with_sectors(&small, 4096).is_err());
     }
 
-    /// With the programs that make it and look at it.
+    /// Tests that use the real `mkfs.vfat`, `fsck.vfat` and mtools.
     mod real {
         use std::fs::File;
         use std::os::unix::fs::FileExt;

@@ -76,6 +76,6 @@ mod tests {
         assert!(source(folder.path()).is_some());
         crate::durable::replace(&folder.path().join("operator.disk"), b"other", 0o600).unwrap();
         let told = operators(folder.path()).unwrap_err().to_string();
-        assert!(told.contains("another version"), "{told}");
+        assert!(told.contains("unsupported format version"), "{told}");
     }
 }

@@ -67,9 +67,9 @@ mod tests {
             told(times.map(Duration::from_millis).collect())
         };
         assert!(
-            milliseconds(2).starts_with("keeps 99 of 100 small writes within 50.0 ms: too slow")
+            milliseconds(2).starts_with("has a 99th percentile sync latency of 50.0 ms: too slow")
         );
-        assert!(milliseconds(1).ends_with("within 2.0 ms: quick enough for etcd"));
+        assert!(milliseconds(1).ends_with("latency of 2.0 ms: fast enough for etcd"));
         let folder = tempfile::tempdir().unwrap();
         assert!(measure(folder.path()).unwrap().contains(" ms: "));
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);

@@ -1,3 +1,5 @@
+//! Tests installing and reinstalling the OS on a disk, including power loss at each step.
+
 use machine_config::read;
 
 use super::*;
@@ -48,11 +50,11 @@ fn a_medium_renews_only_where_it_takes_the_config_on_the_disk() {
         )
         .map_err(|why| why.to_string())
     };
-    assert_eq!(takes("v1.35.0"), Ok(Vec::new()), "there is none");
+    assert_eq!(takes("v1.35.0"), Ok(Vec::new()), "the disk has no config");
     state::give(var.path(), accepted()).unwrap();
     let minor = accepted().bundle.config.configured_version().minor();
     assert_eq!(takes(&format!("v1.{minor}.99")), Ok(Vec::new()));
-    assert!(takes("v1.30.0").unwrap_err().contains("does not fit"));
+    assert!(takes("v1.30.0").unwrap_err().contains("is not compatible with this OS image"));
     crate::durable::replace(
         &var.path().join("lib/machined/ledger/0000000002.generation"),
         b"of another day",
@@ -62,11 +64,11 @@ fn a_medium_renews_only_where_it_takes_the_config_on_the_disk() {
     assert!(
         takes(&format!("v1.{minor}.0"))
             .unwrap_err()
-            .contains("cannot read its newest config")
+            .contains("cannot read the newest config on the disk")
     );
 }
 
-/// On a disk that is a file, with the programs that the image has.
+/// Tests that install to a file-backed disk with the same tools that the image contains.
 mod real {
     use std::fs::File;
     use std::os::unix::fs::FileExt;
@@ -84,15 +86,16 @@ start=65MiB, size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=\"usr-1
 start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-verity-1.0.0\", uuid=0B0B0B0B-0B0B-0B0B-0B0B-0B0B0B0B0B0B, attrs=\"GUID:60\"
 ";
 
-    /// When the power goes, and what the page says of it.
+    /// Each point at which the power can fail, and what the disk then boots. These are the rows of
+    /// a table in `docs/operations/install.md`.
     const CUTS: [(&str, &str); 7] = [
-        ("before it", "what was there before"),
-        ("while it makes partitions", "nothing"),
-        ("while it copies", "nothing"),
-        ("while it makes file systems", "nothing"),
-        ("while it keeps the config", "nothing"),
-        ("before the boot loader's first block", "nothing"),
-        ("after that", "the machine, with its config"),
+        ("before the install", "its previous contents"),
+        ("while creating partitions", "nothing"),
+        ("while copying the OS", "nothing"),
+        ("while creating file systems", "nothing"),
+        ("while storing the config", "nothing"),
+        ("before the boot partition's first block is written", "nothing"),
+        ("after that block is written", "the installed machine, with its config"),
     ];
 
     struct Bench {
@@ -132,7 +135,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             }
         }
 
-        /// Whether firmware finds a boot loader's file system there.
+        /// Whether firmware would find a boot partition file system on the disk.
         fn starts(&self) -> bool {
             let probe = [
                 "--probe",
@@ -151,7 +154,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             String::from_utf8(output.stdout).unwrap().trim() == "vfat"
         }
 
-        /// The state partition's folder, while `work` runs.
+        /// Mounts the state partition and runs `work` on its mount point.
         fn with_state<T>(&self, work: impl FnOnce(&Path) -> T) -> T {
             let table = run("sfdisk", &["--dump", text(&self.disk)]);
             let line = table
@@ -175,7 +178,8 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             done
         }
 
-        /// As [`Installer::install`] does it, until the power goes.
+        /// Runs the steps of [`Installer::install`], and stops after `steps` to simulate a power
+        /// loss.
         async fn install(&self, steps: usize) {
             let (source, disk) = (&self.source, &self.disk);
             if steps == 0 {
@@ -227,20 +231,22 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
         }
     }
 
-    /// Between two steps all that was written is on the disk; within one, any part of it. Either way the first block decides,
-    /// and what begins anew asks for nothing that an earlier one has left.
+    /// Between two steps, all written data is on the disk. Within a step, any part of it may be. In
+    /// both cases the boot partition's first block decides whether the disk boots, and a new
+    /// install does not depend on anything that an earlier attempt left behind.
     #[tokio::test]
     async fn a_power_cut_leaves_no_install_or_a_whole_one() {
         let bench = Bench::new();
         bench.install(CUTS.len() - 1).await;
         bench.is_whole();
         let mut page =
-            String::from("| the power goes | the disk starts | and then |\n|---|---|---|\n");
+            String::from("| power fails | the disk boots | recovery |\n|---|---|---|\n");
         for (steps, (when, starts)) in CUTS.iter().enumerate() {
             bench.install(steps).await;
             let whole = steps == 0 || steps == CUTS.len() - 1;
             assert_eq!(bench.starts(), whole, "{when}");
-            // Zeros there, beside a state partition, are a machine's damaged disk.
+            // An unfinished install needs a marker, because zeros in this block together with a
+            // state partition indicate a damaged system disk.
             let mut first = [0; disks::content::UNFINISHED.len()];
             File::open(&bench.disk)
                 .unwrap()
@@ -254,7 +260,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
             let then = if whole {
                 "–"
             } else {
-                "the next start from the medium begins anew"
+                "the next boot from the installer image restarts the install"
             };
             page += &format!("| {when} | {starts} | {then} |\n");
             bench.install(CUTS.len() - 1).await;
@@ -263,7 +269,7 @@ start=97MiB, size=8MiB, type=77FF5F63-E7B6-4633-ACF4-1565B864C0E6, name=\"usr-ve
         stands_in_the_manual("operations/install.md", "power cuts", &page);
     }
 
-    /// As a machine from before there were releases has it, with smaller partitions.
+    /// The partition table of a machine that was installed before releases existed, scaled down.
     const EARLIER: &str = "label: gpt
 start=1MiB, size=64MiB, type=C12A7328-F81F-11D2-BA4B-00A0C93EC93B, name=esp
 size=32MiB, type=8484680C-9521-48C6-9C11-B0720656F69E, name=usr-3fa9c2d1e0b7
@@ -308,7 +314,7 @@ size=8MiB, name=state
                 disk.bytes()[1 << 20..][..write::HELD_BACK]
                     .iter()
                     .all(|byte| *byte == 0),
-                "it starts after step {steps}"
+                "the disk must not be bootable after step {steps}"
             );
             renew(&disk, &bench.source, STEPS.len()).await.unwrap();
             let after = disk.bytes();
@@ -344,7 +350,8 @@ size=8MiB, name=state
         }
     }
 
-    /// A new partition may end where the old one did, and udev would find both there.
+    /// A new partition may end where the old ZFS pool ended. udev would then find both signatures
+    /// on it.
     #[tokio::test]
     async fn of_a_former_pool_nothing_is_found_on_the_new_partitions() {
         let bench = Bench::new();
@@ -378,7 +385,7 @@ size=8MiB, name=state
         }
     }
 
-    /// A device on a file, from there on.
+    /// A loop device that maps a file from an offset.
     struct Loop(String);
 
     impl Loop {
@@ -410,7 +417,7 @@ size=8MiB, name=state
         let whole = File::options().write(true).open(&disk.0).unwrap();
         whole.write_all_at(&[7; 4096], 1 << 20).unwrap();
         whole.sync_all().unwrap();
-        // Until then the kernel believes what it has, for as long as it has room for that.
+        // Without this call, the kernel serves the cached page until it is evicted.
         write::forget(Path::new(&part.0)).unwrap();
         assert_eq!(first(), 7);
     }

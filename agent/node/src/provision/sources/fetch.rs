@@ -187,7 +187,8 @@ mod tests {
         assert!(asked("machined.config=http://h/x").is_err());
     }
 
-    /// Where this is answered, and what is asked there.
+    /// Starts an HTTP server that always sends `response`. Returns its address and the last request
+    /// that it received.
     async fn serve(answer: &'static str) -> (String, Arc<Mutex<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -201,7 +202,7 @@ mod tests {
         (address.to_string(), heard)
     }
 
-    /// The same by TLS, with a certificate that nobody vouches for.
+    /// Like `serve`, but over TLS with a certificate from an untrusted CA.
     async fn serve_by_tls(answer: &'static str) -> (String, Arc<Mutex<String>>) {
         let own = cluster::cluster().machine("cp1");
         let provider = Arc::new(aws_lc_rs::default_provider());
@@ -263,7 +264,7 @@ mod tests {
         let gone = format!("http://rack:p%40ss@{gone}/cp1.yaml?token=geheim");
         let error = format!("{:#}", get(of(&gone, &digest)).await.unwrap_err());
         assert!(error.contains("404"), "{error}");
-        // What opens it is in no message.
+        // Errors must not contain the URL's path, token or password.
         for secret in ["geheim", "cp1.yaml", "p%40ss", "p@ss"] {
             assert!(
                 !other.contains(secret) && !error.contains(secret),
@@ -291,7 +292,7 @@ mod tests {
         let other = format!("{:#}", ask(&"0".repeat(64)).await.unwrap_err());
         assert!(other.contains("machined.config.pin="), "{other}");
         assert_eq!(*heard.lock().unwrap(), "");
-        let found = other.split_once("its key has SHA-256 ").unwrap().1;
+        let found = other.split_once("the server's public key has SHA-256 ").unwrap().1;
         let pin = found.split(',').next().unwrap();
         assert_eq!(ask(pin).await.unwrap().expose(), "text");
         let plain = Asked {
@@ -299,6 +300,6 @@ mod tests {
             ..of("http://127.0.0.1:1/x", "")
         };
         let plain = format!("{:#}", get(plain).await.unwrap_err());
-        assert!(plain.contains("https:// alone"), "{plain}");
+        assert!(plain.contains("requires an https:// URL"), "{plain}");
     }
 }

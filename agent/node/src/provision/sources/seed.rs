@@ -113,9 +113,9 @@ mod tests {
         File::create(at("large")).unwrap().set_len(1 << 40).unwrap();
         for (name, why) in [
             ("link", "symbolic links"),
-            ("folder", "no file"),
-            ("pipe", "no file"),
-            ("large", "more than"),
+            ("folder", "not a regular file"),
+            ("pipe", "not a regular file"),
+            ("large", "larger than"),
         ] {
             let told = text(&at(name)).unwrap_err().to_string();
             assert!(told.contains(why), "{name}: {told}");

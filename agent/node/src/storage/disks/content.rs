@@ -95,7 +95,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Writes what the last two labels of a ZFS pool leave at a disk's end.
+    /// Writes the signatures of a ZFS pool's last two labels at the end of a disk.
     pub(crate) fn former_pool(disk: &Path) {
         const LABEL: u64 = 256 * 1024;
         let file = File::options().write(true).open(disk).unwrap();
@@ -109,7 +109,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// With the programs that the image has.
+    /// Tests that use the same tools that the image contains.
     mod real {
         use std::process::Command;
 
@@ -170,7 +170,8 @@ pub(crate) mod tests {
             }
         }
 
-        /// Each of them is nothing for `lsblk`, once udev and the kernel have looked.
+        /// `lsblk` reports each of these disks as empty, even after udev and the kernel have probed
+        /// them.
         #[tokio::test]
         async fn what_lsblk_does_not_see_is_data_all_the_same() {
             let ext4 = ["-q", "-F", "-E", "nodiscard"];
@@ -199,15 +200,15 @@ pub(crate) mod tests {
                     Disk::new().with("sfdisk", &["--quiet"], "label: gpt\n"),
                     None,
                 ),
-                ("a former pool", Disk::new().with_zfs(), Some("zfs_member")),
+                ("an old ZFS pool", Disk::new().with_zfs(), Some("zfs_member")),
                 (
                     "two signatures",
                     Disk::new().with_zfs().with("mkfs.ext4", &ext4, ""),
                     Some("ext4 and zfs_member"),
                 ),
-                ("a table for sectors of 4096 bytes", large, Some(unreadable)),
+                ("a table for 4096-byte sectors", large, Some(unreadable)),
                 (
-                    "a table that has lost its beginning",
+                    "a table whose primary GPT is erased",
                     damaged,
                     Some(unreadable),
                 ),
@@ -218,9 +219,9 @@ pub(crate) mod tests {
 
         #[tokio::test]
         async fn what_cannot_be_read_is_not_empty() {
-            // Its first page is nobody's.
+            // The first page of the address space is unmapped, so the read fails.
             let found = unseen("/proc/self/mem", false).await.unwrap();
-            assert!(found.contains("cannot be read"), "{found}");
+            assert!(found.contains("unreadable data"), "{found}");
         }
     }
 }

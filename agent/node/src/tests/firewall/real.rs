@@ -1,3 +1,5 @@
+//! Tests that load the rendered firewall rules into nftables and check which connections succeed.
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,12 +11,13 @@ use machine_plan::observed::Route;
 use super::*;
 use crate::testing::space::SILENCE;
 
-/// One of each kind: kube-proxy's and a host's own among them, which only say what they are asked.
+/// One port of each kind, including kube-proxy's ports and ports of host services. The listeners
+/// only report the client's address.
 const PORTS: [u16; 12] = [
     22, 2379, 2380, 5000, 6443, 9100, 10250, 10256, 10257, 30080, 32768, 50000,
 ];
 
-/// A node with a neighbour, a stranger behind another card, and a pod.
+/// A node, a peer on the node's subnet, an external host on another interface, and a pod.
 struct FirewallLab {
     node: Space,
     neighbour: Space,
@@ -65,7 +68,8 @@ fn lab() -> FirewallLab {
 }
 
 impl FirewallLab {
-    /// Which ports each of them reaches, by both families alike.
+    /// Returns the ports that the peer, the external host and the pod can reach. Asserts that IPv4
+    /// and IPv6 agree.
     fn admitted(&self) -> [Vec<u16>; 3] {
         let at = [
             (&self.neighbour, ["10.9.0.1", "fd09::1"]),
@@ -80,7 +84,7 @@ impl FirewallLab {
                     .map(|(port, _)| port)
                     .collect::<Vec<_>>()
             });
-            assert_eq!(v4, v6, "IPv4 and IPv6");
+            assert_eq!(v4, v6, "IPv4 and IPv6 must reach the same ports");
             v4
         })
     }
@@ -134,7 +138,7 @@ fn each_role_admits_what_it_needs_and_no_more() {
 #[test]
 fn rules_are_replaced_as_a_whole_and_nobody_elses_are_touched() {
     let lab = lab();
-    // As kube-proxy has it for a service whose pod uses the machine's own network.
+    // The rule that kube-proxy creates for a Service whose pod uses the host network.
     let proxy = "table ip proxy {\n\tchain prerouting {\n\t\ttype nat hook prerouting priority dstnat; policy accept;\n\t\t\
         tcp dport 32700 dnat to 192.0.2.1:9100\n\t}\n}\n";
     lab.node.load(proxy).unwrap();
@@ -148,7 +152,7 @@ fn rules_are_replaced_as_a_whole_and_nobody_elses_are_touched() {
     lab.node.load(&rules("controlplane", "", "")).unwrap();
     assert_eq!(lab.node.rules(), loaded);
 
-    // Half of it is wrong: all of it is refused, and what was loaded holds.
+    // A partly invalid ruleset is rejected as a whole, and the loaded rules stay active.
     let broken = rules("worker", "", "").replace("dport 50000", "dport 500000");
     let refused = lab.node.load(&broken).unwrap_err();
     assert!(refused.contains("500000"), "{refused}");
@@ -197,13 +201,13 @@ fn a_connection_outlives_a_change_of_the_rules() {
     let again = lab
         .stranger
         .run(move || TcpStream::connect_timeout(&at, SILENCE).is_ok());
-    assert!(again, "the machine API");
+    assert!(again, "the machine API must still accept new connections");
 }
 
 #[test]
 fn pods_see_each_others_addresses_and_everybody_else_sees_the_nodes() {
     let lab = lab();
-    // The neighbour is a node too, with a pod's address of its own.
+    // The peer is also a node, with a pod address of its own.
     for address in ["10.244.1.2/32", "fd44:0:0:1::2/128 nodad"] {
         lab.neighbour.ip(&format!("address add {address} dev lo"));
     }
@@ -233,8 +237,8 @@ fn pods_see_each_others_addresses_and_everybody_else_sees_the_nodes() {
             .block_on(crate::network::routes::set(&ways, &[]))
             .unwrap();
     });
-    // To ask for a neighbour on a pod's behalf a card needs its link-local address, which the kernel first
-    // makes sure that nobody else has.
+    // To do neighbor discovery for a pod's packet, the interface needs its link-local address. Wait
+    // for the kernel to finish duplicate address detection.
     std::thread::sleep(Duration::from_secs(3));
     let seen: BTreeSet<_> = [
         "10.244.1.2",
@@ -267,7 +271,6 @@ fn pods_see_each_others_addresses_and_everybody_else_sees_the_nodes() {
     assert_eq!(seen, BTreeSet::from(expected));
 }
 
-/// Whatever the goldens render is something that nftables takes.
 #[test]
 fn every_golden_is_taken() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../plan/tests/golden");
@@ -285,7 +288,7 @@ fn every_golden_is_taken() {
         }
         taken += 1;
     }
-    assert!(taken >= 8, "the goldens are gone");
+    assert!(taken >= 8, "expected at least 8 golden directories");
 }
 
 #[test]
@@ -304,8 +307,8 @@ fn an_address_that_is_given_up_takes_nobody_new() {
     let left: Vec<u16> = reaches("10.9.0.1", &[6443, 50000]);
     assert_eq!(left, [50000]);
     let own: Vec<u16> = reaches("fd09::1", &[6443]);
-    assert_eq!(own, [6443], "the machine's own address serves on");
-    // It ends by itself.
+    assert_eq!(own, [6443], "the machine's own address must keep serving");
+    // The block expires automatically.
     let ended = "delete element inet machined leaving { 10.9.0.1 }\n\
                  add element inet machined leaving { 10.9.0.1 timeout 1ms }";
     lab.node.load(ended).unwrap();
@@ -316,7 +319,8 @@ fn an_address_that_is_given_up_takes_nobody_new() {
     assert_eq!(again, [6443]);
 }
 
-/// What a pod sends leaves with its node's address, which may be a control plane's, and one router further on.
+/// A pod's packets leave with the node's address, which may be a control plane's. They have passed
+/// one router by then, so their TTL is below 255.
 #[test]
 fn only_control_planes_of_this_link_speak_of_the_virtual_ip() {
     const SENDS: &str = "

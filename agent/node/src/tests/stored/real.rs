@@ -1,4 +1,4 @@
-//! etcd and an API server of this release, on what is stored.
+//! Runs this release's etcd and API server on data stored by an earlier release.
 
 use machine_plan::release::Version;
 use std::io::{Read, Write};
@@ -17,10 +17,10 @@ use crate::testing::control_plane::{ControlPlane, below, etcd_program, etcd_tool
 use crate::testing::etcdutl::restore;
 use crate::testing::{Process, Scratch, within};
 
-/// Where the three members of `three-members.tar.zst` are.
+/// The addresses of the three members in `three-members.tar.zst`.
 const MEMBERS: [&str; 3] = ["127.35.16.1", "127.35.16.2", "127.35.16.3"];
 
-/// For an election on a busy machine.
+/// Long enough for a leader election on a busy machine.
 const START: Duration = Duration::from_secs(60);
 
 fn unpacked(archive: &str, folder: &Path) {
@@ -35,7 +35,8 @@ async fn reads_what_was_kept(scratch: Scratch, ledger: &Ledger) {
     let document = ledger.current().unwrap().bundle.clone();
     let cluster = ControlPlane::start_in(scratch, [document.clone(), document], None);
     let cluster = Box::pin(cluster).await;
-    // As the agent does as soon as an API server is ready, over what the release of then has applied.
+    // Apply this release's objects over those of the earlier release, as the agent does once the
+    // API server is ready.
     let objects = &cluster.desired.objects.wanted;
     cluster
         .kube
@@ -53,8 +54,8 @@ async fn reads_what_was_kept(scratch: Scratch, ledger: &Ledger) {
     };
     assert_eq!(get("configmap", "answer"), "42");
     let word = data_encoding::BASE64.encode(b"stored");
-    assert_eq!(get("secret", "word"), word, "it was encrypted");
-    // What it stores from now on is beside it.
+    assert_eq!(get("secret", "word"), word, "the encrypted Secret must be readable");
+    // New objects are stored alongside the old objects.
     let kept = ["create", "-n", "keep", "configmap", "new"];
     printed(cluster.kubectl(&kept, ""));
     let listed = printed(cluster.kubectl(&["get", "configmaps,secrets", "-A", "-o", "name"], ""));
@@ -100,7 +101,7 @@ async fn a_control_plane_is_recovered_from_its_snapshot() {
     Box::pin(reads_what_was_kept(scratch, &ledger)).await;
 }
 
-/// Starts a member that has begun, as the agent would.
+/// Starts an etcd member that already has data, as the agent would.
 fn member(folder: &Path, index: usize) -> Process {
     let (name, ip) = (format!("cp{}", index + 1), MEMBERS[index]);
     let (peer, client) = (format!("http://{ip}:2380"), format!("http://{ip}:2379"));
@@ -126,13 +127,14 @@ fn etcdctl(index: usize, arguments: &[&str]) -> Output {
     etcdctl.output().unwrap()
 }
 
-/// etcd 3.5.16 has left two of them as learners in its database, and the second where it was before.
+/// In the stored database, etcd 3.5.16 left two members marked as learners, and the second member
+/// with its previous address.
 #[tokio::test]
 async fn three_members_go_on_together_and_not_beside_one_of_before() {
     let scratch = Scratch::new();
     unpacked("three-members.tar.zst", scratch.path());
 
-    // The first still runs the release of before.
+    // Mock the first member as still running the old etcd version.
     let before = TcpListener::bind((MEMBERS[0], 2380)).unwrap();
     let answers = std::thread::spawn(move || {
         let (mut asked, _) = before.accept().unwrap();
@@ -148,7 +150,7 @@ async fn three_members_go_on_together_and_not_beside_one_of_before() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    within(START, "the third does not begin", ended).await;
+    within(START, "waiting for the third member to refuse to start", ended).await;
     let why = "the member at http://127.35.16.1:2380 still runs etcd 3.5.16: shut down all machines that do";
     assert!(refused.said().contains(why), "{}", refused.said());
     assert!(answers.join().unwrap() > 0);
@@ -164,7 +166,7 @@ async fn three_members_go_on_together_and_not_beside_one_of_before() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    within(START, "all three serve", together).await;
+    within(START, "waiting for all three members to serve reads", together).await;
     for index in 0..3 {
         let all = printed(etcdctl(
             index,

@@ -260,13 +260,13 @@ fn arguments(image: &Path) -> anyhow::Result<String> {
 pub(crate) mod tests {
     use super::*;
 
-    /// A kernel image that is nothing but its arguments.
+    /// Writes a minimal kernel image that contains only a command line.
     pub(crate) fn image(root: &Path, arguments: &str) {
         let mut bytes = vec![0; 0x40];
         bytes[0x3c] = 0x40;
         bytes.extend(b"PE\0\0\x64\x86\x02\0");
         bytes.extend([0; 12]);
-        // What stands before the sections, and its length.
+        // The length of the optional header, followed by that header. The section table comes next.
         bytes.extend([8, 0, 0, 0]);
         bytes.extend([0; 8]);
         let text = u32::try_from(bytes.len() + 80).unwrap();
@@ -322,7 +322,7 @@ pub(crate) mod tests {
         assert!(kernel_image(root, "1").is_err());
     }
 
-    /// With the machine's own `losetup`.
+    /// Tests that use the host's `losetup`.
     mod real {
         use super::*;
 

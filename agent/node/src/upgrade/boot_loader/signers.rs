@@ -153,7 +153,8 @@ mod tests {
         assert!(fits(&names, &by(&owner), &by(&owner)));
         assert!(!fits(&names, &by(&stranger), &by(&owner)));
         assert!(!fits(&names, b"", &by(&owner)));
-        // Its digest may be known, or a name that is written in another way.
+        // The running image has no recognized signer either. The firmware may trust it by digest,
+        // or the signer's name may be encoded differently, so the new image is not rejected.
         assert!(fits(&names, &by(&stranger), &by(&stranger)));
         assert!(fits(&[], b"", b""));
     }
@@ -170,6 +171,6 @@ mod tests {
         crate::durable::replace(&path, &bytes, 0o600).unwrap();
         assert_eq!(signatures(&path).unwrap(), [7; 12]);
         crate::durable::replace(&path, &bytes[..505], 0o600).unwrap();
-        assert!(signatures(&path).is_err(), "cut off");
+        assert!(signatures(&path).is_err(), "a truncated image must be rejected");
     }
 }

@@ -146,8 +146,8 @@ mod tests {
         let mut turned = all.clone();
         turned[1010] ^= 1;
         for (bytes, why) in [
-            (&turned[..], "kernel.efi is not what"),
-            (&all[..1020], "too early"),
+            (&turned[..], "kernel.efi does not match its signed checksum"),
+            (&all[..1020], "upload ended early"),
         ] {
             let told = receive(&folder, &manifest, sent(bytes, 100), drop)
                 .await

@@ -125,8 +125,8 @@ mod tests {
             assert_eq!((idle.entry.node, idle.entry.size), (node, 8 * 4096));
         }
         for (table, why) in [
-            (table(other, other), "does not run from"),
-            (table(own, own), "no room"),
+            (table(other, other), "the running system is not on disk"),
+            (table(own, own), "no partition for a second A/B slot"),
         ] {
             let told = choose(disk, table, USR, &running).unwrap_err().to_string();
             assert!(told.contains(why), "{told}");

@@ -307,11 +307,11 @@ mod tests {
         let why = image(folder, &bad, &other, &mut Done::default())
             .unwrap_err()
             .to_string();
-        assert!(why.contains("has not kept"), "{why}");
+        assert!(why.contains("differs from the data that was written"), "{why}");
         assert_eq!(
             std::fs::read_dir(folder.join("esp/EFI")).unwrap().count(),
             1,
-            "nothing half is left"
+            "no partial file may remain"
         );
     }
 
@@ -390,7 +390,7 @@ mod tests {
                 "after step {count}"
             );
             if ended {
-                assert!(count > 3, "it takes some steps");
+                assert!(count > 3, "clearing the entries must take more than three disk steps");
                 assert!(!root.join("EFI/machined/old.efi").exists());
                 break;
             }

@@ -270,7 +270,7 @@ mod tests {
             ]
         );
 
-        let gone = |_| assert!(kept.open(&wanted).is_none(), "its parts are being replaced");
+        let gone = |_| assert!(kept.open(&wanted).is_none(), "the release must not be served while its parts are replaced");
         changing
             .receive(&head, stream::iter([Ok(usr.clone())]), gone)
             .await
@@ -319,7 +319,7 @@ mod tests {
                 "after step {count}"
             );
             if !ended {
-                assert!(has(2) && count > 10, "it takes some steps");
+                assert!(has(2) && count > 10, "the update must succeed and take more than ten disk steps");
                 break;
             }
         }

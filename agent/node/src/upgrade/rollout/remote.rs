@@ -487,6 +487,6 @@ mod tests {
             lacks(&[("host", "failed"), ("etcd", "held")], 2).unwrap(),
             "host: why"
         );
-        assert!(lacks(&[], 0).unwrap().contains("has not looked"));
+        assert!(lacks(&[], 0).unwrap().contains("has not reconciled its config"));
     }
 }

@@ -1,4 +1,4 @@
-/// On loop devices, with the programs that the image has.
+/// Tests that wipe loop devices with the same tools that the image contains.
 mod real {
     use std::os::unix::fs::FileExt;
 
@@ -11,7 +11,7 @@ mod real {
         "label: gpt\nsize=4MiB, name=esp\nsize=40MiB, name=etcd\nsize=40MiB, name=state\n";
     const OTHER: &str = "label: gpt\nsize=20MiB, name=a\nsize=40MiB, name=b\n";
 
-    /// Far from the ends of a partition.
+    /// A marker and its offset, far from both ends of a partition.
     const SECRET: (&[u8], u64) = (b"a key of the cluster", 19 << 20);
 
     fn used(table: &str) -> LoopDisk {
@@ -19,7 +19,7 @@ mod real {
         for part in disk.parts() {
             run("mkfs.ext4", &["-q", "-L", "used", &part]);
             let file = File::options().write(true).open(part).unwrap();
-            // The smallest has no room for it.
+            // The smallest partition is too small for this write.
             let _ = file.write_all_at(SECRET.0, SECRET.1);
             file.sync_all().unwrap();
         }

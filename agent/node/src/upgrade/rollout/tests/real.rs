@@ -1,4 +1,5 @@
-//! See `just adapters`.
+//! Tests the rollout record, node listing and gates against a real API server. Run them with `just
+//! adapters`.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +82,7 @@ async fn changes_only_as_it_was_read(client: &KubeClient, rollout: Rollout) {
     assert!(record::read(client).await.unwrap().is_none());
     assert!(
         changed(Some("1")).await,
-        "one that was deleted does not come back"
+        "an update must not recreate a deleted record"
     );
     record::write(client, &rollout, None).await.unwrap();
     assert!(changed(None).await);
@@ -95,7 +96,7 @@ async fn changes_only_as_it_was_read(client: &KubeClient, rollout: Rollout) {
 
     let path = "/api/v1/namespaces/kube-system/configmaps/machined-rollout";
     assert!(record::read(client).await.unwrap().unwrap().sealed);
-    // An older agent changes the record in the same way.
+    // Change the record without updating its seal, as an older agent also does.
     let forged = json!({ "data": { "rollout.json": serde_json::to_string(&rollout).unwrap() } });
     client.patch(path, Patch::Merge, &forged).await.unwrap();
     let forged = record::read(client).await.unwrap().unwrap();
@@ -109,7 +110,7 @@ async fn changes_only_as_it_was_read(client: &KubeClient, rollout: Rollout) {
         .unwrap();
     let told = record::read(client).await.unwrap_err().to_string();
     assert!(
-        told.contains("damaged") && told.contains("kubectl -n kube-system delete"),
+        told.contains("corrupt") && told.contains("kubectl -n kube-system delete"),
         "{told}"
     );
 }
@@ -134,10 +135,10 @@ async fn gates_read_any_resource(client: &KubeClient) {
     let none = async || {
         closed("vol .a=b")
             .await
-            .is_err_and(|why| why.contains("no such object"))
+            .is_err_and(|why| why.contains("no matching object exists"))
     };
-    until("the definition to be served", none).await;
-    // The last ones are on the second page.
+    until("waiting for the CustomResourceDefinition to be served", none).await;
+    // The degraded volumes are on the second page of the list.
     for number in 100..203 {
         let state = if number > 200 { "degraded" } else { "healthy" };
         let volume = json!({
@@ -158,7 +159,7 @@ async fn gates_read_any_resource(client: &KubeClient) {
         .unwrap();
     assert_eq!(
         told,
-        "volumes/pvc-201: .status.robustness is \"degraded\", and 1 more of 103 do not pass"
+        "volumes/pvc-201: .status.robustness is \"degraded\", and 1 more of the 103 objects fail the gate's test"
     );
     for open in [
         "Volume/pvc-100",
@@ -180,7 +181,7 @@ async fn gates_read_any_resource(client: &KubeClient) {
         Ok(None)
     );
     for (gate, why) in [
-        ("volumes -n kube-system", "no such object"),
+        ("volumes -n kube-system", "no matching object exists"),
         ("volumes.apps", "no such resource"),
         ("volums", "no such resource"),
     ] {
