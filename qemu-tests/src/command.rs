@@ -1,4 +1,4 @@
-//! Commands as a person runs them, with a deadline.
+//! Runs machinectl, kubectl and other commands as a user would, with a deadline.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -8,18 +8,18 @@ use anyhow::Context;
 
 use crate::deadline::{Deadline, factor};
 
-/// A command that ended.
+/// The result of a finished command.
 #[derive(Debug)]
 pub struct Ran {
-    /// Its exit code.
+    /// The exit code, or -1 if a signal killed the command.
     pub code: i32,
-    /// What it printed.
+    /// The captured standard output.
     pub stdout: String,
-    /// What it complained.
+    /// The captured standard error.
     pub stderr: String,
 }
 
-/// Runs a command to its end and tells how it ended.
+/// Runs a command to completion, and logs its exit code and output.
 pub fn run(
     program: &Path,
     args: &[&str],
@@ -33,7 +33,7 @@ pub fn run(
     Ok(ran)
 }
 
-/// The same for what runs over and over, within the deadline of the whole.
+/// Like [`run`], but without logging and under a shared deadline. Use it for polling.
 pub fn run_quietly(
     program: &Path,
     args: &[&str],
@@ -85,16 +85,18 @@ fn slurp(mut stream: impl std::io::Read) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The machinectl under test, with a config folder of the story's own.
+/// Runs the machinectl under test with the test's own config directory. Returns its standard
+/// output, or an error if it fails.
 pub fn machinectl(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<String> {
     succeeded("machinectl", args, machinectl_ends(home, args, seconds)?)
 }
 
-/// Runs machinectl once the caller drops this or ends, however that is: an interrupted story leaves no machine.
+/// Runs machinectl when this value is dropped or the test process dies, so that an interrupted test
+/// leaves no machines behind.
 pub struct Afterwards(Child);
 
 impl Afterwards {
-    /// Prepares it.
+    /// Schedules machinectl to run with these arguments.
     pub fn machinectl(home: &Path, args: &[&str]) -> anyhow::Result<Self> {
         let program = binary("MACHINECTL", "machinectl")?;
         let waits = Command::new("sh")
@@ -104,7 +106,7 @@ impl Afterwards {
             .envs(environment(home))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            // What ends a test ends its whole group.
+            // Use a separate process group, because killing a test kills its whole group.
             .process_group(0)
             .spawn();
         Ok(Self(waits.context("run sh")?))
@@ -116,17 +118,17 @@ impl Drop for Afterwards {
         drop(self.0.stdin.take());
         match self.0.wait() {
             Ok(status) if status.success() => {}
-            ended => eprintln!("what was to be done afterwards is not: {ended:?}"),
+            ended => eprintln!("the cleanup command failed: {ended:?}"),
         }
     }
 }
 
-/// The same, expected to be refused; returns what it complained.
+/// Like [`machinectl`], but expects the command to fail, and returns its output.
 pub fn machinectl_fails(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<Ran> {
     let ran = machinectl_ends(home, args, seconds)?;
     anyhow::ensure!(
         ran.code != 0,
-        "machinectl {} was to be refused and was not",
+        "machinectl {} succeeded, but was expected to fail",
         args.join(" ")
     );
     Ok(ran)
@@ -135,7 +137,8 @@ pub fn machinectl_fails(home: &Path, args: &[&str], seconds: u64) -> anyhow::Res
 fn machinectl_ends(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<Ran> {
     let env = environment(home);
     let env = env.each_ref().map(|(name, path)| (*name, path.as_path()));
-    // A machine that is emulated here has as much of its own time for an answer as any other.
+    // Scale the request timeout, so that an emulated machine gets as much guest time to respond as
+    // a real machine.
     let patience = format!("--request-timeout={:.0}s", 30.0 * factor());
     let told = args.contains(&"--request-timeout");
     let args = if told {
@@ -146,7 +149,7 @@ fn machinectl_ends(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<R
     run(&binary("MACHINECTL", "machinectl")?, &args, &env, seconds)
 }
 
-// Contexts and local clusters are the story's own.
+// Keep contexts and local clusters in the test's own directory.
 fn environment(home: &Path) -> [(&'static str, PathBuf); 2] {
     [
         ("MACHINECTL_CONFIG", home.join("contexts.yaml")),
@@ -154,7 +157,7 @@ fn environment(home: &Path) -> [(&'static str, PathBuf); 2] {
     ]
 }
 
-/// Stock kubectl with the story's kubeconfig.
+/// Runs stock kubectl with the test's kubeconfig.
 pub fn kubectl(kubeconfig: &Path, args: &[&str], seconds: u64) -> anyhow::Result<String> {
     let env = [("KUBECONFIG", kubeconfig)];
     succeeded(
@@ -164,7 +167,7 @@ pub fn kubectl(kubeconfig: &Path, args: &[&str], seconds: u64) -> anyhow::Result
     )
 }
 
-/// Has kubectl apply a manifest.
+/// Writes a manifest to `home` and applies it with kubectl.
 pub fn apply(home: &Path, kubeconfig: &Path, name: &str, manifest: &str) -> anyhow::Result<()> {
     let path = home.join(name);
     crate::put(&path, manifest)?;
@@ -172,20 +175,21 @@ pub fn apply(home: &Path, kubeconfig: &Path, name: &str, manifest: &str) -> anyh
     kubectl(kubeconfig, &["apply", "-f", &path], 120).map(drop)
 }
 
-/// Makes a cluster's secrets and documents in a folder of this name and returns it.
+/// Generates a cluster's secrets and configs in the subdirectory `folder`, and returns its path.
 pub fn gen_config(home: &Path, folder: &str, args: &[&str]) -> anyhow::Result<PathBuf> {
     let out = home.join(folder);
     let path = out.display().to_string();
     let mut words = vec!["gen", "config", "-o", &path];
-    // That of the programs beside the tests, and of the image: an older minor has its tests too.
+    // Match the version of the test binaries and the image, because the tests also run against
+    // older minor versions.
     let version = std::env::var("KUBERNETES_VERSION").ok();
     words.extend(version.iter().flat_map(|v| ["--kubernetes-version", v]));
     machinectl(home, &[&words, args].concat(), 30)?;
     Ok(out)
 }
 
-/// The same for machines to boot, of which one is a control plane: where they are emulated, their
-/// documents spare them what they cannot keep up with.
+/// Like [`gen_config`], but for VMs with a single control plane. Under emulation, it disables the
+/// features that the machines are too slow for.
 pub fn gen_config_to_boot(home: &Path, folder: &str, args: &[&str]) -> anyhow::Result<PathBuf> {
     let out = gen_config(home, folder, args)?;
     if crate::emulated() {
@@ -196,8 +200,8 @@ pub fn gen_config_to_boot(home: &Path, folder: &str, args: &[&str]) -> anyhow::R
     Ok(out)
 }
 
-// What an emulated machine cannot keep up with, and a cluster of one control plane does not need
-// (docs/decisions/0008).
+// Flags to turn off under emulation. An emulated machine is too slow for these features, and a
+// cluster with one control plane does not need them (docs/decisions/0008).
 const SPARED: [(&str, &str); 3] = [
     ("apiServer", "enable-priority-and-fairness"),
     ("controllerManager", "leader-elect"),
@@ -218,12 +222,12 @@ fn spare(config: &Path) -> anyhow::Result<()> {
         } else {
             text.replacen("\ncluster:\n", &format!("\ncluster:{there}{argument}"), 1)
         };
-        anyhow::ensure!(text != before, "the config has changed its shape");
+        anyhow::ensure!(text != before, "the generated config does not have the expected layout");
     }
     crate::put(config, &text)
 }
 
-/// The trust anchor that a machine of this name is given before boot.
+/// Generates the enrollment bundle (trust anchor) that the named machine is given before boot.
 pub fn enrolment(home: &Path, folder: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let secrets = folder.join("secrets.yaml").display().to_string();
     let out = home.join(format!("{name}.enrolment"));
@@ -236,7 +240,7 @@ pub fn enrolment(home: &Path, folder: &Path, name: &str) -> anyhow::Result<Vec<u
 fn succeeded(program: &str, args: &[&str], ran: Ran) -> anyhow::Result<String> {
     anyhow::ensure!(
         ran.code == 0,
-        "{program} {} ended with {}:\n{}",
+        "{program} {} exited with code {}:\n{}",
         args.join(" "),
         ran.code,
         ran.stderr
@@ -246,5 +250,5 @@ fn succeeded(program: &str, args: &[&str], ran: Ran) -> anyhow::Result<String> {
 
 pub(crate) fn binary(variable: &str, name: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os(variable).map(PathBuf::from);
-    path.ok_or_else(|| anyhow::anyhow!("{variable} must name the {name} to try: run `just test`"))
+    path.ok_or_else(|| anyhow::anyhow!("{variable} must be set to the path of the {name} under test: run `just test`"))
 }

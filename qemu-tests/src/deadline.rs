@@ -1,17 +1,17 @@
-//! Deadlines that scale with this machine, measured once a process.
+//! Deadlines that scale with the host's speed, which is measured once per process.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-/// What the calibration took on the two idle cores that the base figures in the
-/// stories come from.
+/// How long the calibration took on the reference host with two idle cores. The timeouts in the
+/// tests are based on that host.
 const REFERENCE: Duration = Duration::from_millis(120);
 
-/// How much slower this machine is now than the reference: 1 to 10.
+/// Returns how much slower this host currently is than the reference host, from 1 to 10.
 pub fn factor() -> f64 {
     static FACTOR: OnceLock<f64> = OnceLock::new();
     *FACTOR.get_or_init(|| {
-        // Two threads, because a guest has two processors: a busy neighbour shows.
+        // Use two threads, because a guest has two CPUs. This also detects other load on the host.
         let start = Instant::now();
         let workers: Vec<_> = (0..2)
             .map(|seed| std::thread::spawn(move || spin(seed)))
@@ -35,7 +35,7 @@ fn spin(seed: u64) -> u64 {
     x
 }
 
-/// The end of a wait that says what it waits for.
+/// A deadline with a description of the awaited event, which is used in logs and errors.
 #[derive(Debug, Clone)]
 pub struct Deadline {
     end: Instant,
@@ -44,14 +44,16 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// `seconds` on the reference machine.
+    /// Creates a deadline and logs it. `seconds` applies to the reference host and is scaled for
+    /// this host.
     pub fn new(seconds: u64, what: impl Into<String>) -> Self {
         let deadline = Self::quiet(seconds, what);
         eprintln!("waiting up to {} s for {}", deadline.seconds, deadline.what);
         deadline
     }
 
-    /// The same for one of many waits, whose progress is told as a whole.
+    /// Like [`Self::new`], but without logging. Use it for one of many waits whose overall progress
+    /// is reported elsewhere.
     pub(crate) fn quiet(seconds: u64, what: impl Into<String>) -> Self {
         let scaled = Duration::from_secs(seconds).mul_f64(factor());
         Self {
@@ -61,12 +63,13 @@ impl Deadline {
         }
     }
 
-    /// What is left, or an error that names the wait.
+    /// Returns the remaining time, or an error that names the awaited event if the deadline has
+    /// passed.
     pub fn left(&self) -> anyhow::Result<Duration> {
         let left = self.end.saturating_duration_since(Instant::now());
         anyhow::ensure!(
             !left.is_zero(),
-            "{} did not happen within {} s",
+            "timed out after {1} s waiting for {0}",
             self.what,
             self.seconds
         );

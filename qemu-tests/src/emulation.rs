@@ -1,5 +1,6 @@
-//! How machines run here: by KVM, or emulated in a time of their own. One nanosecond of a guest's time
-//! is one instruction, so nothing in it is late however busy this host is; what idles, idles in real time.
+//! Chooses how VMs run: with KVM, or emulated with an instruction-counted clock. Under emulation,
+//! one instruction takes one nanosecond of guest time, so a busy host cannot cause timeouts inside
+//! the guest. Idle time passes in real time.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -10,13 +11,14 @@ use machine_kvm::Host;
 
 const QEMU: &str = "qemu-system-x86_64";
 
-/// How long a kernel may take that is emulated on a busy host.
+/// How long an emulated kernel may take to boot on a busy host.
 const EMULATION: Duration = Duration::from_secs(180);
 
 const EMULATED: &str = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16,+aes,+pclmulqdq,+sha-ni,\
     +bmi1,+bmi2,+movbe,+abm,+rdrand,+rdseed";
 
-/// Brings the guest's clock back to this host's, which its hardware clock shows.
+/// A unit that regularly sets the guest's clock from its hardware clock, which shows the host's
+/// time.
 const CLOCK: &str = "[Unit]
 DefaultDependencies=no
 [Service]
@@ -24,13 +26,15 @@ ExecStart=/bin/sh -c 'while sleep 5; do date -u -s @$$(cat /sys/class/rtc/rtc0/s
 Restart=always
 ";
 
-/// The unit that keeps an emulated machine's clock right.
+/// Returns the credential for the unit that keeps an emulated machine's clock correct, or `None`
+/// with KVM.
 pub(crate) fn clock() -> Option<(String, Vec<u8>)> {
     let name = "systemd.extra-unit.host-clock.service";
     emulated().then(|| (name.to_owned(), CLOCK.as_bytes().to_vec()))
 }
 
-/// Further kernel arguments. An emulated processor speculates on nothing.
+/// Returns extra kernel arguments. An emulated CPU does not execute speculatively, so it needs no
+/// mitigations.
 pub(crate) fn kernel(clock: bool) -> &'static str {
     match (emulated(), clock) {
         (false, _) => "",
@@ -39,10 +43,12 @@ pub(crate) fn kernel(clock: bool) -> &'static str {
     }
 }
 
-/// KVM only where a guest really runs: the device alone proves nothing.
+/// Returns QEMU's accelerator arguments. KVM is used only if a test guest really runs, because
+/// `/dev/kvm` can exist without working.
 pub(crate) fn accelerator() -> &'static [&'static str] {
     if emulated() {
-        // Go takes slow paths with AVX emulated. Processors would take turns: one is enough.
+        // Go is slower with emulated AVX, so the CPU model omits it. One CPU is enough, because
+        // several would share one host thread.
         &[
             "-accel",
             "tcg,thread=single",
@@ -58,17 +64,18 @@ pub(crate) fn accelerator() -> &'static [&'static str] {
     }
 }
 
-/// The same for a machine that begins with its firmware, which polls: in a time of its own that takes minutes.
+/// Like [`accelerator`], but for a machine that boots through firmware. The firmware polls, which
+/// takes minutes with an instruction-counted clock.
 pub(crate) fn accelerator_of_firmware() -> &'static [&'static str] {
     if emulated() {
-        // With two emulated processors, the kernel sometimes stalls for good while it starts the second.
+        // With two emulated CPUs, the kernel sometimes hangs while it starts the second.
         &["-accel", "tcg", "-smp", "1", "-cpu", EMULATED]
     } else {
         accelerator()
     }
 }
 
-/// Whether machines run by emulation here, many times slower than on hardware.
+/// Returns whether VMs are emulated on this host, which is many times slower than KVM.
 pub fn emulated() -> bool {
     static KVM: OnceLock<bool> = OnceLock::new();
     !*KVM.get_or_init(|| {
@@ -96,14 +103,14 @@ fn kvm_runs(kernel: &Path) -> bool {
         if works {
             "runs guests"
         } else {
-            "does not run guests: emulating"
+            "cannot run guests: falling back to emulation"
         }
     );
     works
 }
 
-/// How soon a kernel without a root file system panics and, told to, ends QEMU: within seconds where KVM works, and never
-/// where it hangs.
+/// Boots a kernel without a root file system, and returns how long it takes to panic and exit QEMU.
+/// This takes seconds if KVM works. Returns `None` if the guest hangs.
 fn starts(kernel: &Path, accelerator: &[&str], limit: Duration) -> Option<Duration> {
     let began = Instant::now();
     let machine = "-M q35 -m 512 -nodefaults -display none -serial stdio -no-reboot";

@@ -1,4 +1,5 @@
-//! What a hypervisor does to a machine from outside: by QEMU's monitor, and by the guest agent's port.
+//! Acts on a VM from outside as a hypervisor would, through QEMU's monitor and the guest agent's
+//! port.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,8 @@ fn socket(shop: &Workshop, spec: &Spec, kind: &str) -> PathBuf {
     shop.path().join(format!("{}.{kind}", spec.name))
 }
 
-/// Both as sockets in the story's folder.
+/// Returns the QEMU arguments that expose the monitor and the guest agent as sockets in the test's
+/// directory.
 pub(crate) fn arguments(shop: &Workshop, spec: &Spec) -> Vec<String> {
     let [monitor, agent] = [MONITOR, AGENT].map(|kind| socket(shop, spec, kind));
     [
@@ -32,26 +34,28 @@ pub(crate) fn arguments(shop: &Workshop, spec: &Spec) -> Vec<String> {
     .to_vec()
 }
 
-/// Of a machine that was booted with [`Spec::hypervisor`].
+/// Connections to the monitor and the guest agent of a machine that was booted with
+/// [`Spec::hypervisor`].
 pub struct Hypervisor {
     monitor: Channel,
     agent: Channel,
 }
 
 impl Hypervisor {
-    /// Once the machine has said something on its console.
+    /// Connects to both sockets. Call this after the machine has printed something on its console.
     pub fn of(shop: &Workshop, spec: &Spec) -> anyhow::Result<Self> {
         let monitor = Channel::monitor(&socket(shop, spec, MONITOR))?;
         let agent = Channel::open(&socket(shop, spec, AGENT))?;
         Ok(Self { monitor, agent })
     }
 
-    /// The guest agent's answer, or its refusal as an error. What is asked before it runs waits for it.
+    /// Sends a command to the guest agent and returns its result or error. A command sent before
+    /// the guest agent has started waits for it.
     pub fn ask(&mut self, command: &str, arguments: &Value) -> anyhow::Result<Value> {
         self.agent.ask(command, arguments)
     }
 
-    /// Has the guest agent shut the machine down. It does not answer that.
+    /// Tells the guest agent to shut the machine down. This command has no response.
     pub fn shut_down(&mut self) -> anyhow::Result<()> {
         self.agent.send("guest-shutdown", &json!({}))
     }
@@ -61,17 +65,18 @@ impl Hypervisor {
         self.monitor.ask("system_powerdown", &json!({})).map(drop)
     }
 
-    /// Copies the disk as libvirt and Proxmox do: frozen while the copy begins, which is the moment that it shows. Returns how many
-    /// file systems the guest agent froze, and how many it thawed, which includes those that its hook froze.
+    /// Backs up the disk as libvirt and Proxmox do: the file systems are frozen while the backup
+    /// starts, and the backup shows that moment. Returns how many file systems the guest agent
+    /// froze and how many it thawed. The second number includes those that its hook froze.
     pub fn back_up(&mut self, copy: &Path) -> anyhow::Result<(u64, u64)> {
         let frozen = self.ask("guest-fsfreeze-freeze", &json!({}))?;
         let job = json!({"device": "disk", "sync": "top", "format": "qcow2", "target": copy});
         self.monitor.ask("drive-backup", &job)?;
         let thawed = self.ask("guest-fsfreeze-thaw", &json!({}))?;
         let ends = |said: &Value| said["event"] == "BLOCK_JOB_COMPLETED";
-        let end = self.monitor.next("the copy to be written", ends)?;
+        let end = self.monitor.next("the disk backup to finish", ends)?;
         ensure!(end["data"]["error"].is_null(), "{end}");
         let counts = frozen.as_u64().zip(thawed.as_u64());
-        counts.context("no number of file systems")
+        counts.context("the guest agent did not return a file system count")
     }
 }

@@ -1,5 +1,5 @@
-//! Machines for stories, nothing shared with the code under test but its binaries: booted ones,
-//! of real images by real QEMU, and in `netns` ones made of namespaces.
+//! Support library for the end-to-end tests. It provides QEMU VMs that boot real images and, in
+//! `netns`, machines built from Linux namespaces. It uses only the binaries of the code under test.
 
 mod command;
 pub mod conformance;
@@ -47,7 +47,7 @@ pub use storage::Storage;
 pub use vm::{Image, Lan, Machine, REGISTRY, Spec, Workshop};
 pub use web::serve;
 
-/// Writes a story's file; stories need no durability.
+/// Writes a test file, without syncing it to disk.
 pub fn put(path: &std::path::Path, text: &str) -> anyhow::Result<()> {
     use std::io::Write;
     let mut file = std::fs::File::create(path)?;

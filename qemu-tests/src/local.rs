@@ -1,4 +1,4 @@
-//! A cluster of `machinectl cluster create`, in a story's folder.
+//! Manages a cluster from `machinectl cluster create` in a test's directory.
 
 use std::path::{Path, PathBuf};
 
@@ -6,19 +6,19 @@ use anyhow::Context;
 
 use crate::{Afterwards, Image, kubectl, machinectl};
 
-/// For a command that waits for several emulated machines.
+/// The timeout for a command that waits for several emulated machines.
 const LONG: u64 = 3600;
 
-/// Its machines go with it.
+/// A local cluster whose machines are destroyed when this value is dropped.
 pub struct LocalCluster<'a> {
-    /// The story's folder.
+    /// The test's directory.
     pub home: &'a Path,
     name: &'static str,
     _destroyed: Afterwards,
 }
 
 impl<'a> LocalCluster<'a> {
-    /// One that is yet to be created.
+    /// Prepares the cleanup of a cluster with this name, but does not create the cluster.
     pub fn new(home: &'a Path, name: &'static str) -> anyhow::Result<Self> {
         Ok(Self {
             home,
@@ -27,7 +27,8 @@ impl<'a> LocalCluster<'a> {
         })
     }
 
-    /// Makes it of machines that start by their firmware, and so can take a release; `more` goes to `cluster create`.
+    /// Creates the cluster with machines that boot through firmware, so that they can be upgraded.
+    /// `extra_args` is passed to `cluster create`.
     pub fn create_upgradable(
         &self,
         image: &Image,
@@ -47,25 +48,25 @@ impl<'a> LocalCluster<'a> {
         self.machinectl(&[&create, more].concat()).map(drop)
     }
 
-    /// Runs a command in its context.
+    /// Runs machinectl with the cluster's context.
     pub fn machinectl(&self, args: &[&str]) -> anyhow::Result<String> {
         machinectl(self.home, args, LONG)
     }
 
-    /// The administrator's.
+    /// Returns the path of the administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.home
             .join(format!("machinectl/clusters/{}/kubeconfig", self.name))
     }
 
-    /// Asks the API server of this machine, whoever else is there.
+    /// Runs kubectl directly against the API server of the machine named `at`.
     pub fn kubectl(&self, at: &str, args: &[&str]) -> anyhow::Result<String> {
         let list = self.machinectl(&["cluster", "list", "-o", "json"])?;
         let list: serde_json::Value = serde_json::from_str(&list)?;
-        let machines = list[0]["machines"].as_array().context("no machines")?;
+        let machines = list[0]["machines"].as_array().context("`cluster list` shows no machines")?;
         let machine = machines.iter().find(|m| m["name"] == at);
         let address = machine.and_then(|m| m["kubernetesApi"].as_str());
-        let server = format!("https://{}", address.context("no such machine")?);
+        let server = format!("https://{}", address.context("the cluster has no such machine with an API server")?);
         kubectl(
             &self.kubeconfig(),
             &[&["--server", &server], args].concat(),

@@ -1,4 +1,4 @@
-//! The cluster that most stories are told on: one control plane that also runs workloads.
+//! Sets up the cluster that most end-to-end tests use: one control plane that also runs workloads.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,8 @@ use crate::{
     Image, Machine, Spec, Workshop, emulated, enrolment, gen_config_to_boot, kubectl, machinectl,
 };
 
-/// The folder of its documents, and its machine as it is booted: with its trust anchor and a shell.
+/// Generates the cluster's configs. Returns their directory and the VM spec, which includes the
+/// trust anchor and a shell.
 pub fn lone_control_plane(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
     generate_documents(home)?;
     documents_and_spec(home)
@@ -45,7 +46,8 @@ fn documents_and_spec(home: &Path) -> anyhow::Result<(PathBuf, Spec)> {
     Ok((home.join("demo"), spec))
 }
 
-/// Boots it and waits for these words on its console. Returns it with what `-n` wants.
+/// Boots the machine and waits for a console line that contains `words`. Returns the machine and
+/// the value for `-n`.
 pub fn booted(
     (image, shop): (&Image, &Workshop),
     spec: &Spec,
@@ -73,13 +75,14 @@ fn node_argument(spec: &Spec, machine: &Machine) -> String {
     format!("{}={}", spec.name, machine.api)
 }
 
-/// Waits until everything on a machine is as its config says.
+/// Waits until the machine's state matches its config.
 pub fn settled(home: &Path, node: &str) -> anyhow::Result<()> {
     let status = ["status", "-n", node, "--wait", "--timeout", "10h"];
     machinectl(home, &status, 1200).map(drop)
 }
 
-/// An administrator's kubeconfig by the forwarded port, once the node is Ready.
+/// Fetches an administrator's kubeconfig that uses the forwarded port, waits until the node is
+/// Ready, and returns the kubeconfig's path.
 pub fn ready_kubeconfig(home: &Path, machine: &Machine, node: &str) -> anyhow::Result<PathBuf> {
     let kubeconfig = home.join("kubeconfig");
     let path = kubeconfig.display().to_string();
@@ -90,7 +93,8 @@ pub fn ready_kubeconfig(home: &Path, machine: &Machine, node: &str) -> anyhow::R
     Ok(kubeconfig)
 }
 
-/// Makes a one-node cluster of a machine that waits for its first config. Returns a kubeconfig once the node is Ready.
+/// Bootstraps a one-node cluster on a machine that waits for its first config. Returns a kubeconfig
+/// once the node is Ready.
 pub fn bootstrap_cluster(
     home: &Path,
     machine: &Machine,
@@ -99,7 +103,7 @@ pub fn bootstrap_cluster(
 ) -> anyhow::Result<PathBuf> {
     let config = config.display().to_string();
     machinectl(home, &["apply-config", "-n", node, "-f", &config], 60)?;
-    machine.console("cp1 serves the machine API, generation 1", 120)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 120)?;
     machinectl(home, &["bootstrap", "-n", node], 60)?;
     settled(home, node)?;
     ready_kubeconfig(home, machine, node)
@@ -119,7 +123,7 @@ pub fn restore_ready_cluster(
         let node = node_argument(spec, machine);
         machine.console("machined: maintenance", 120)?;
         let kubeconfig = bootstrap_cluster(home, machine, &node, config)?;
-        // The restored machine has other ports, and gets its own kubeconfig.
+        // The restored machine has different ports, so it needs a new kubeconfig.
         Ok(std::fs::remove_file(kubeconfig)?)
     })?;
     let node = node_argument(spec, &machine);

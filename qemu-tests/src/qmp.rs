@@ -33,7 +33,8 @@ impl Channel {
         Ok(writeln!(self.0.get_mut(), "{line}")?)
     }
 
-    /// The next message of which this holds; greetings and events come in between.
+    /// Returns the next message that matches `wanted`, and skips other messages such as greetings
+    /// and events.
     pub(crate) fn next(
         &mut self,
         what: &str,
@@ -42,7 +43,7 @@ impl Channel {
         let (deadline, mut line) = (Deadline::quiet(180, what), Vec::new());
         loop {
             match self.0.read_until(b'\n', &mut line) {
-                Ok(0) => bail!("the machine went away before {what}"),
+                Ok(0) => bail!("the QMP connection closed while waiting for {what}"),
                 Ok(_) => match serde_json::from_slice(&std::mem::take(&mut line))? {
                     message if wanted(&message) => return Ok(message),
                     _ => {}
@@ -56,7 +57,7 @@ impl Channel {
     pub(crate) fn ask(&mut self, command: &str, arguments: &Value) -> anyhow::Result<Value> {
         self.send(command, arguments)?;
         let answers = |said: &Value| said.get("return").or(said.get("error")).is_some();
-        let mut answer = self.next(&format!("an answer to {command}"), answers)?;
+        let mut answer = self.next(&format!("the response to {command}"), answers)?;
         ensure!(answer["error"].is_null(), "{}", answer["error"]["desc"]);
         Ok(answer["return"].take())
     }

@@ -1,4 +1,4 @@
-//! A registry on this host's loopback, filled with container images that a script puts together.
+//! A container registry on the host's loopback interface, filled with images that a script builds.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -8,26 +8,28 @@ use anyhow::{Context, ensure};
 use crate::deadline::Deadline;
 use crate::{Image, put, run};
 
-/// Debian's docker-registry, with its store in a story's folder. It ends with the story.
+/// A process of Debian's docker-registry that stores its data in the test's directory. It stops
+/// when the test ends.
 pub struct Registry {
     child: Child,
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1.
     pub port: u16,
     images: Vec<Pushed>,
 }
 
-/// An image in it.
+/// An image in the registry.
 #[derive(Debug, Clone)]
 pub struct Pushed {
-    /// Its name there, without the host.
+    /// The repository name, without the host.
     pub name: String,
-    /// Its tag.
+    /// The image tag.
     pub tag: String,
-    /// Its manifest's digest.
+    /// The manifest digest.
     pub digest: String,
 }
 
-/// Scripts that make what people bring beside the node image.
+/// Returns the path of a script in `image/peer`. These scripts build the things that users supply
+/// in addition to the node image.
 pub fn peer(script: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../image/peer")
@@ -35,10 +37,10 @@ pub fn peer(script: &str) -> PathBuf {
 }
 
 impl Registry {
-    /// Starts it and fills it with the node image's own programs.
+    /// Starts a registry with container images built from the node image's binaries.
     pub fn filled(home: &Path, image: &Image) -> anyhow::Result<Self> {
         let kubernetes = std::env::var("KUBERNETES_BINARIES")
-            .context("KUBERNETES_BINARIES is not set: run the stories by `just`")?;
+            .context("KUBERNETES_BINARIES is not set: run the tests with `just`")?;
         let folder = image.folder().display().to_string();
         let store = home.join("registry").display().to_string();
         Self::filled_by(home, "images.sh", &[&folder, &kubernetes, &store])
@@ -50,7 +52,8 @@ impl Registry {
         Self::filled_by(home, "addons.sh", &[&image, &folder])
     }
 
-    /// Starts it and has a script fill it, whose last argument is its URL.
+    /// Starts a registry and runs a script to fill it. The script gets the registry's URL as its
+    /// last argument.
     pub(crate) fn filled_by(home: &Path, script: &str, words: &[&str]) -> anyhow::Result<Self> {
         let port = crate::vm::free_port()?;
         std::fs::create_dir_all(home.join("registry"))?;
@@ -67,7 +70,8 @@ impl Registry {
         Ok(registry)
     }
 
-    /// From here on it is a company's own: it shows this certificate, and wants to know who asks.
+    /// Restarts the registry as a private registry that uses this TLS certificate and requires
+    /// authentication.
     pub fn lock(&mut self, home: &Path, certificate: &str, key: &str) -> anyhow::Result<()> {
         let files = [
             ("tls.crt", certificate),
@@ -93,21 +97,21 @@ impl Registry {
         let up = Deadline::new(20, "docker-registry to listen");
         while std::net::TcpStream::connect(("127.0.0.1", self.port)).is_err() {
             let ended = self.child.try_wait()?;
-            ensure!(ended.is_none(), "docker-registry ended: {ended:?}");
+            ensure!(ended.is_none(), "docker-registry exited: {ended:?}");
             up.left()?;
             std::thread::yield_now();
         }
         Ok(())
     }
 
-    /// The image whose name ends so.
+    /// Returns the image whose name ends with `name`.
     pub fn image(&self, name: &str) -> anyhow::Result<&Pushed> {
         let found = self.images.iter().find(|image| image.name.ends_with(name));
         found.with_context(|| format!("no {name} among {:?}", self.images))
     }
 }
 
-/// Who may pull from a registry that is locked, by `example-password`.
+/// The htpasswd entry for a private registry. The password is `example-password`.
 const PULLER: &str = "puller:$2b$05$abcdefghijklmnopqrstuutctEcn9jLJdOiC0zNE0sKf5GrTF.I0C\n";
 
 fn serve(home: &Path, port: u16, more: &str) -> anyhow::Result<Child> {

@@ -1,9 +1,10 @@
-//! The support archive of a machine that answers and of one that does not: what is in it, and what must not be.
+//! Tests `machinectl support` with reachable and unreachable machines: what the archive contains,
+//! and that it contains no secrets.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "tests report failures by panicking"
 )]
 
 mod common;
@@ -18,21 +19,23 @@ use machine_config::{ClusterSecrets, Scrubber};
 use machine_pki::AuthorityKind;
 use tempfile::TempDir;
 
-/// A home with a cluster's secrets, and a kubectl that tells what it is asked.
+/// A temporary home directory with cluster secrets and a mock kubectl that prints its arguments.
 struct Desk {
     home: TempDir,
     secrets: ClusterSecrets,
 }
 
-/// Who machines are to others, beside what `gen secrets` makes.
+/// Registry and proxy credentials, added to the secrets that `gen secrets` generates.
 const USERS: &str = "registries:\n  registry.example:\n    username: ann\n    password: correct-horse\n\
                      proxy:\n  username: mill\n  password: battery-staple\n";
 
-/// It tells where it asks, too.
+/// A mock kubectl that prints its arguments, a token that must be redacted, and the server in its
+/// kubeconfig.
 const KUBECTL: &str = "#!/bin/sh\necho \"asked $*\"\necho 'token: kubectl-saw-this'\n\
     while read -r line; do case $line in *server:*) echo \"$line\" ;; esac; done <\"${1#--kubeconfig=}\"\n";
 
-/// A local cluster as `cluster create` of every release has described it.
+/// Writes a local cluster's state file in the format that `cluster create` has used in every
+/// release.
 fn local_cluster(home: &Path, api: u16, kubernetes: u16) {
     let folder = home.join(".local/state/machinectl/clusters/local");
     std::fs::create_dir_all(&folder).unwrap();
@@ -63,7 +66,7 @@ fn a_local_clusters_api_is_asked_where_this_computer_reaches_it() {
     for text in <[String; 2]>::from(asked()) {
         assert!(
             text.contains("https://10.0.2.15:6443"),
-            "a cluster elsewhere: {text}"
+            "a cluster that is not local must use its configured endpoint: {text}"
         );
     }
     local_cluster(home, port, 16443);
@@ -85,7 +88,8 @@ impl Desk {
         Self { home, secrets }
     }
 
-    /// A machine that logs every secret there is, bare and as programs print them.
+    /// Starts a fake machine that logs every cluster secret, both as plain text and in the formats
+    /// that programs print.
     fn machine(&self) -> (u16, Seen) {
         let seen = Seen::default();
         let secrets = self.secrets.values().flat_map(|secret| {
@@ -102,7 +106,7 @@ impl Desk {
         start_as(&authority, "cp1", Manner::Configured, seen)
     }
 
-    /// The archive's texts, in their order.
+    /// Returns the name and content of each file, in archive order.
     fn unpacked(&self, path: &Path) -> Vec<(String, String)> {
         let file = std::fs::File::open(self.home.path().join(path)).unwrap();
         let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(file));
@@ -158,9 +162,9 @@ fn an_archive_has_all_that_helps_and_no_secret() {
         &format!("context add demo --secrets secrets.yaml -n {nodes}"),
     );
     let (code, out, err) = run(home, "support");
-    assert_eq!(code, 0, "one that is silent costs its part alone: {err}");
+    assert_eq!(code, 0, "an unreachable machine must not fail the command: {err}");
     assert!(
-        err.contains("cp2: nothing: ") && err.contains("] cp1: "),
+        err.contains("cp2: nothing collected: ") && err.contains("] cp1: "),
         "{err}"
     );
 
@@ -170,14 +174,14 @@ fn an_archive_has_all_that_helps_and_no_secret() {
     let texts = desk.unpacked(&path);
     assert!(
         texts[0].0.ends_with("/summary.txt"),
-        "it is read first: {}",
+        "the summary must be the first file: {}",
         texts[0].0
     );
     let summary = &texts[0].1;
     for told in [
         "by ann (admin)",
-        "cp2: all of it: ",
-        "the connection was refused",
+        "cp2: all data: ",
+        "connection refused: nothing is listening",
     ] {
         assert!(summary.contains(told), "no {told:?} in {summary}");
     }
@@ -211,15 +215,16 @@ fn an_archive_has_all_that_helps_and_no_secret() {
         .chain(["kubectl-saw-this", "client-key-data: aw=="])
     {
         looked_for += 1;
-        // Any ten characters of it in a row are too many, but those that all keys begin with.
+        // Ten consecutive characters of a secret count as a leak. Check the last ten, because all
+        // keys start with the same characters.
         let part = secret.get(secret.len().saturating_sub(10)..).unwrap();
         let certificates = text(&texts, "summary.txt");
         assert!(!certificates.contains(part));
         for (name, text) in &texts {
-            assert!(!text.contains(part), "{name} has {part}");
+            assert!(!text.contains(part), "{name} contains {part}");
         }
     }
-    assert!(looked_for > 20, "only {looked_for}");
+    assert!(looked_for > 20, "only {looked_for} secrets were checked");
 }
 
 #[test]
@@ -233,7 +238,7 @@ fn who_may_only_look_gets_no_logs_and_no_file_is_replaced() {
     let (code, _, err) = run(home, "support -f mine.tar.gz");
     assert_eq!(code, 0, "{err}");
     let texts = desk.unpacked(Path::new("mine.tar.gz"));
-    assert!(text(&texts, "summary.txt").contains("logs, which take the role operator"));
+    assert!(text(&texts, "summary.txt").contains("logs, which require the operator role"));
     let beyond = |name: &str| {
         ["/logs/", "/configs/", "/cluster/", "dmesg"]
             .iter()
@@ -244,14 +249,14 @@ fn who_may_only_look_gets_no_logs_and_no_file_is_replaced() {
 
     let before = std::fs::read(home.join("mine.tar.gz")).unwrap();
     let (code, _, err) = run(home, "support -f mine.tar.gz");
-    assert!(code == 2 && err.contains("exists already"), "{code} {err}");
+    assert!(code == 2 && err.contains("already exists"), "{code} {err}");
     assert_eq!(std::fs::read(home.join("mine.tar.gz")).unwrap(), before);
 
     let (code, out, err) = run(home, "support -n cp1=127.0.0.1:1");
     assert!(
-        code == 4 && err.contains("no machine answered"),
+        code == 4 && err.contains("no machine responded"),
         "{code} {err}"
     );
     let texts = desk.unpacked(Path::new(out.trim()));
-    assert_eq!(texts.len(), 1, "the summary alone says why");
+    assert_eq!(texts.len(), 1, "the archive must contain only the summary");
 }

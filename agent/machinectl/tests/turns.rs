@@ -1,10 +1,11 @@
-//! Several machines one after the other.
+//! Tests the commands that act on several machines, mostly one at a time: reboot, shutdown,
+//! apply-config, upgrade, rollback and reset.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
     dead_code,
-    reason = "a test says what fails by failing; it uses a part of the fake machine"
+    reason = "tests report failures by panicking, and this file uses only part of the fake machine"
 )]
 
 mod common;
@@ -19,10 +20,11 @@ use machined_proto::v1::SystemVersions;
 use serde_json::json;
 use tempfile::TempDir;
 
-/// Machines `w1`, `w2`, … of one cluster, and somebody with its context.
+/// A workstation with a context for a cluster of fake machines named `w1`, `w2`, and so on.
 struct Desk {
     home: TempDir,
     nodes: Vec<String>,
+    /// The actions that the fake machines performed, in order.
     done: Arc<Mutex<Vec<String>>>,
 }
 
@@ -56,7 +58,7 @@ impl Desk {
         Self { home, nodes, done }
     }
 
-    /// With all machines, in their order.
+    /// Runs machinectl with all machines listed in `-n`, in order.
     fn run(&self, args: &[&str]) -> (i32, String, String) {
         let nodes = self.nodes.join(",");
         run(self.home.path(), &[args, &["-n", &nodes]].concat())
@@ -71,7 +73,7 @@ fn run(home: &Path, args: &[&str]) -> (i32, String, String) {
     common::ran(common::at_home(home).args(args))
 }
 
-/// The words of a table's rows.
+/// Splits a table into rows of cells, without the header.
 fn rows(table: &str) -> Vec<Vec<&str>> {
     let rows = table.lines().skip(1);
     rows.map(|row| {
@@ -103,9 +105,9 @@ fn each_is_well_again_before_the_next_reboots() {
     assert_eq!(rows.len(), 3, "{out}");
     for (row, name) in rows.iter().zip(["w1", "w2", "w3"]) {
         assert_eq!(row[..2], [name, "rebooted"]);
-        assert!(row[2].starts_with("well again after"), "{out}");
+        assert!(row[2].starts_with("healthy again after"), "{out}");
     }
-    assert!(err.contains("w2: boot: a new one"), "{err}");
+    assert!(err.contains("w2: boot: the machine has rebooted"), "{err}");
 }
 
 #[test]
@@ -117,13 +119,13 @@ fn the_first_that_refuses_ends_it_and_is_told_with_how_to_go_on() {
     let rows = rows(&out);
     assert_eq!(rows[1][..2], ["w2", "not rebooted"], "{out}");
     assert!(rows[1][2].contains("etcd would lose its quorum"), "{out}");
-    assert_eq!(rows[2], ["w3", "not begun"], "{out}");
+    assert_eq!(rows[2], ["w3", "not started"], "{out}");
     let next = format!(
-        "not begun: w3\n  next: when it is well, go on: machinectl reboot -n {},{} --drain-timeout 5s",
+        "machines not started: w3\n  next: when the machine is healthy, continue with: machinectl reboot -n {},{} --drain-timeout 5s",
         desk.nodes[1], desk.nodes[2]
     );
     assert!(err.contains(&next), "{err}");
-    // By force all go at once, and nobody is waited for.
+    // With --force, all machines reboot at once and machinectl does not wait for them.
     desk.done.lock().unwrap().clear();
     let (exit, out, err) = desk.run(&["reboot", "--force"]);
     assert_eq!(exit, 0, "{out}{err}");
@@ -139,8 +141,8 @@ fn one_that_does_not_come_back_is_not_rebooted_again() {
     let (exit, out, err) = desk.run(&["reboot", "--timeout", "3s"]);
     assert_eq!(exit, 4, "{out}{err}");
     assert_eq!(desk.done(), ["w1 reboot"]);
-    assert_eq!(rows(&out)[0][..2], ["w1", "not well"], "{out}");
-    let next = format!("go on: machinectl reboot -n {}\n", desk.nodes[1]);
+    assert_eq!(rows(&out)[0][..2], ["w1", "not healthy"], "{out}");
+    let next = format!("continue with: machinectl reboot -n {}\n", desk.nodes[1]);
     assert!(err.contains(&next), "{err}");
 }
 
@@ -164,7 +166,7 @@ fn all_are_asked_to_shut_down_and_who_refuses_is_told() {
     done.sort();
     assert_eq!(done, ["w1 shutdown", "w3 shutdown"]);
     let rows = rows(&out);
-    assert_eq!(rows[0], ["w1", "shuts down"]);
+    assert_eq!(rows[0], ["w1", "shutting down"]);
     assert_eq!(rows[1][..2], ["w2", "failed"]);
     assert!(rows[1][2].contains("etcd would lose its quorum"), "{out}");
     assert!(err.contains("1 of 3 nodes failed"), "{err}");
@@ -179,12 +181,12 @@ fn a_config_is_in_effect_on_one_before_the_next_has_it() {
     assert_eq!(exit, 4, "{out}{err}");
     assert_eq!(desk.done(), ["w1 apply", "w1 well", "w2 apply"]);
     let rows = rows(&out);
-    assert_eq!(rows[0], ["w1", "2", "yes", "in effect"]);
+    assert_eq!(rows[0], ["w1", "2", "yes", "config applied"]);
     assert_eq!(rows[1], ["w2", "-", "-", "failed"]);
-    assert_eq!(rows[2], ["w3", "-", "-", "not begun"]);
-    assert!(err.contains("not begun: w3"), "{err}");
+    assert_eq!(rows[2], ["w3", "-", "-", "not started"]);
+    assert!(err.contains("machines not started: w3"), "{err}");
     assert!(err.contains("the same command again"), "{err}");
-    // Together where that is said, and where nobody waits.
+    // With --at-once, or without --wait, all machines get their config at the same time.
     for more in [&["--wait", "--timeout", "3s", "--at-once"][..], &[]] {
         desk.done.lock().unwrap().clear();
         let args = [&["apply-config"][..], &files, more].concat();
@@ -237,7 +239,7 @@ fn a_machine_that_a_disruption_budget_holds_is_not_waited_for() {
         "{out}"
     );
     assert!(err.contains("drain: cannot evict default/web"), "{err}");
-    assert!(out.contains("not begun"), "{out}");
+    assert!(out.contains("not started"), "{out}");
 }
 
 #[test]
@@ -276,7 +278,7 @@ fn a_drain_timeout_that_overrides_budgets_prints_a_warning() {
     assert!(!warns(&[]) && !warns(&["--drain-timeout=90s", "--budget-timeout=5m"]));
 }
 
-/// A release file of version 1.2.0, with seven bytes in it.
+/// Writes a release file for version 1.2.0 whose parts total seven bytes.
 fn release(home: &Path) {
     let (zeros, id) = ("00".repeat(32), "8484680c-9521-48c6-9c11-b0720656f69e");
     let manifest = json!({
@@ -308,7 +310,7 @@ fn a_release_is_everywhere_before_the_first_machine_restarts_with_it() {
     release(desk.home.path());
     let (exit, out, err) = desk.run(&["upgrade", "new release", "--dry-run"]);
     assert_eq!(exit, 0, "{out}{err}");
-    assert_eq!(rows(&out), [["w1", "takes it"], ["w2", "takes it"]]);
+    assert_eq!(rows(&out), [["w1", "would be upgraded"], ["w2", "would be upgraded"]]);
     assert_eq!(desk.done(), Vec::<String>::new());
 
     let (exit, out, err) = desk.run(&["upgrade", "new release"]);
@@ -331,7 +333,7 @@ fn a_release_is_everywhere_before_the_first_machine_restarts_with_it() {
     let (exit, out, _) = desk.run(&["upgrade", "new release"]);
     assert_eq!(
         (exit, out.as_str()),
-        (0, "version 1.2.0 runs there already\n")
+        (0, "all selected machines already run version 1.2.0\n")
     );
     let (exit, out, err) = desk.run(&["rollback"]);
     assert_eq!(exit, 0, "{out}{err}");
@@ -367,7 +369,7 @@ fn rollback_never_boots_a_version_that_is_only_staged_or_was_just_left() {
     assert_eq!(starts().len(), before);
     let (exit, out, err) = desk.run(&["rollback"]);
     assert!(
-        exit == 0 && out.contains("rolled back  on 1.1.0"),
+        exit == 0 && out.contains("rolled back  healthy on version 1.1.0"),
         "{out}{err}"
     );
     assert!(
@@ -390,12 +392,12 @@ fn the_first_machine_that_comes_back_old_ends_an_upgrade() {
     assert_eq!(exit, 1, "{out}{err}");
     assert!(!desk.done().contains(&"w2 starts 1.2.0".to_owned()));
     assert!(
-        rows(&out)[0][2].contains("went back to version 1.1.0: kubelet.service does not run"),
+        rows(&out)[0][2].contains("rolled back to version 1.1.0: kubelet.service does not run"),
         "{out}"
     );
-    assert_eq!(rows(&out)[1], ["w2", "not begun"], "{out}");
+    assert_eq!(rows(&out)[1], ["w2", "not started"], "{out}");
     let next = format!(
-        "go on: machinectl upgrade 'new release' -n {} --drain-timeout 5s",
+        "continue with: machinectl upgrade 'new release' -n {} --drain-timeout 5s",
         desk.nodes[1]
     );
     assert!(err.contains(&next), "{err}");
@@ -439,7 +441,7 @@ fn nothing_is_reset_before_all_were_asked_and_a_person_has_agreed() {
     assert_eq!(
         run(desk.home.path(), &["reset", "--yes"]).0,
         2,
-        "no machine is named"
+        "reset must fail when no machine is named"
     );
     let (exit, out, err) = desk.run(&["reset", "--force", "--yes", "--disk", "S1"]);
     assert_eq!(exit, 0, "{out}{err}");
@@ -454,7 +456,7 @@ fn a_reset_that_is_called_off_ends_those_behind_it() {
     let desk = Desk::new(&[Mood::Held, Mood::Well]);
     let (exit, _, err) = desk.run(&["reset", "--yes", "--wipe", "state"]);
     assert!(
-        exit == 1 && err.contains("called off") && err.contains("not begun: w2"),
+        exit == 1 && err.contains("called off") && err.contains("machines not started: w2"),
         "{err}"
     );
     assert_eq!(desk.done(), ["w1 reset State []"]);

@@ -1,4 +1,5 @@
-//! The cluster that the suite wants: two booted nodes that take pods, and a registry with its images.
+//! Runs conformance tests on the cluster that the suite requires: two schedulable VMs, and a
+//! registry with the suite's images.
 
 use std::path::Path;
 
@@ -12,7 +13,8 @@ use crate::{
     gen_config_to_boot, kubectl, machinectl, put, ready_kubeconfig, settled,
 };
 
-/// Boots a control plane and a worker for the story of this name, and runs the tests on them.
+/// Boots a control plane and a worker, and runs the tests on them. `test_name` names the working
+/// directory.
 pub fn on_booted(
     story: &str,
     image: &Image,
@@ -48,7 +50,7 @@ pub fn on_booted(
         let node = format!("{name}={}", machine.api);
         let config = documents.join(format!("{name}.yaml")).display().to_string();
         machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
-        machine.console(&format!("{name} serves the machine API"), 120)?;
+        machine.console(&format!("{name} is serving the machine API"), 120)?;
         anyhow::Ok(node)
     };
     let cp1 = enrol("cp1", &machines[0])?;
@@ -77,15 +79,17 @@ fn at_once() -> anyhow::Result<usize> {
         return Ok(6);
     };
     let number = said.parse().ok().filter(|number| (1..=64).contains(number));
-    number.with_context(|| format!("CONFORMANCE_AT_ONCE={said}: give a number from 1 to 64"))
+    number.with_context(|| format!("CONFORMANCE_AT_ONCE is {said}, but must be a number from 1 to 64"))
 }
 
-/// Tells a document of the network between the two, and that every image is in the registry. The default route leads nowhere, as
-/// QEMU is told; without one the API server would not try a Service's address, and so reach no webhook.
+/// Adds the network between the two machines to a config, and a registry mirror for all images.
+/// QEMU is configured so that the default route leads nowhere. The route is still needed: without
+/// it, the API server cannot connect to a Service address, and so cannot reach webhooks.
 fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config)?;
-    // Tests wait four of the host's minutes for a volume to change, and one minute of a busy emulated kubelet is longer. Those of the
-    // garbage collector fill half of the nodes' places for pods, and give it 90 s.
+    // Tests wait four minutes of host time for a volume to change, and one minute on a busy
+    // emulated kubelet takes longer than that. The garbage collector tests fill half of the nodes'
+    // pod capacity and allow only 90 s for collection.
     let kubelet = if emulated() {
         "  kubelet: {extraConfig: {syncFrequency: 10s, maxPods: 30}}\n"
     } else {
@@ -103,6 +107,6 @@ fn wire(config: &Path, spec: &Spec, address: &str) -> anyhow::Result<()> {
         spec.mac()
     );
     let wired = text.replacen("machine:\n", &machine, 1);
-    ensure!(wired != text, "the config has changed its shape");
+    ensure!(wired != text, "the generated config does not have the expected layout");
     put(config, &wired)
 }

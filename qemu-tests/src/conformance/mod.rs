@@ -1,5 +1,5 @@
-//! Kubernetes' conformance suite on our machines. Each of its tests is a process of its own with a result of its own, so that a
-//! run can be continued.
+//! Runs the Kubernetes conformance suite on machined nodes. Each test runs in its own process and
+//! has its own result, so an interrupted run can be resumed.
 
 mod booted;
 mod namespaces;

@@ -1,11 +1,13 @@
-//! The tests that need no pod to run, on control planes made of namespaces: at this host's own speed.
+//! Runs the conformance tests that need no running pods on control planes in Linux namespaces, at
+//! the host's native speed.
 
 use super::results::Results;
 use super::run::{Target, run};
 use super::suite::{Suite, Test};
 use crate::netns::{Cluster, Net};
 
-/// Runs them on control planes of these names, as `gen config` describes them. `double` is what is around their agents.
+/// Runs the tests on control planes with these names and the default `gen config` settings.
+/// `double` is the path of `node-double`.
 pub fn on_namespaces(
     double: &str,
     names: &[&str],

@@ -1,4 +1,4 @@
-//! What became of each test, kept as files: `passed/017.log` with `passed/017.xml`, and `failed/017.log`.
+//! Stores each test's result as files: `passed/017.log` with `passed/017.xml`, or `failed/017.log`.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -8,16 +8,16 @@ use anyhow::Context;
 use super::suite::Test;
 use crate::put;
 
-/// The results of one image.
+/// The results directory for one image.
 #[derive(Debug)]
 pub struct Results(PathBuf);
 
 impl Results {
-    /// Those in this folder, which is made where it is missing.
+    /// Opens the results in `folder`, and creates the directories if they are missing.
     pub fn at(folder: &Path) -> anyhow::Result<Self> {
         for part in ["passed", "failed", "running"] {
             let part = folder.join(part);
-            std::fs::create_dir_all(&part).with_context(|| format!("make {}", part.display()))?;
+            std::fs::create_dir_all(&part).with_context(|| format!("create {}", part.display()))?;
         }
         Ok(Self(folder.to_owned()))
     }
@@ -26,7 +26,8 @@ impl Results {
         self.0.join(format!("{part}/{:03}.{kind}", test.number))
     }
 
-    /// Whether it has passed. A result that a power cut has torn is none.
+    /// Returns whether the test has passed. A result file that a power cut truncated does not
+    /// count.
     pub fn has_passed(&self, test: &Test) -> bool {
         let case = std::fs::read_to_string(self.file("passed", test, "xml"));
         case.is_ok_and(|case| passed_case(&case).is_some())
@@ -36,7 +37,8 @@ impl Results {
         self.file("failed", test, "log").exists()
     }
 
-    /// Keeps how a test ended, and tells whether it passed: its process ended well, and its report says that it ran.
+    /// Stores a test's result and returns whether it passed. It passed if its process succeeded and
+    /// its report shows that it ran.
     pub(super) fn keep(&self, test: &Test, log: &str, ended_well: bool) -> anyhow::Result<bool> {
         let path = self.file("running", test, "xml");
         let report = std::fs::read_to_string(&path).unwrap_or_default();
@@ -46,13 +48,13 @@ impl Results {
         };
         put(&self.file("passed", test, "log"), log)?;
         put(&path, case)?;
-        // In one step: whatever interrupts the run, a test has passed or not.
+        // The rename is atomic, so an interruption cannot leave a partial pass.
         std::fs::rename(&path, self.file("passed", test, "xml"))?;
         Ok(true)
     }
 
-    /// Writes `e2e.log` and `junit_01.xml` of these tests, and returns the log's last words. A failure is not forgotten because
-    /// the test passed later.
+    /// Writes `e2e.log` and `junit_01.xml` for these tests, and returns the summary at the end of
+    /// the log. The summary lists a failure even if the test passed later.
     pub fn report(&self, tests: &[Test]) -> anyhow::Result<String> {
         let (mut log, mut cases, mut words) = (String::new(), String::new(), String::new());
         let (mut passed, mut failed) = (0, 0);
@@ -92,7 +94,8 @@ impl Results {
     }
 }
 
-/// Of ginkgo's report the one test that ran, if it passed. All others are in it as skipped.
+/// Returns the test case from a ginkgo report if exactly one test ran and it passed. The report
+/// lists all other tests as skipped.
 fn passed_case(report: &str) -> Option<&str> {
     const END: &str = "</testcase>";
     let cases = report.match_indices("<testcase name=\"[It] ");
@@ -133,7 +136,7 @@ mod tests {
         let passed = case("[It] b", "passed");
         assert_eq!(passed_case(&(around.clone() + &passed)), Some(&*passed));
         assert_eq!(passed_case(&around), None, "skipped");
-        assert_eq!(passed_case(&passed.repeat(2)), None, "two of a name");
+        assert_eq!(passed_case(&passed.repeat(2)), None, "two tests with the same name");
         assert_eq!(passed_case(&case("[It] b", "timedout")), None);
         assert_eq!(passed_case(&passed[..passed.len() - 1]), None, "cut");
     }

@@ -1,4 +1,5 @@
-//! Tests run side by side, and after them those that need the cluster for themselves.
+//! Runs conformance tests in parallel, followed by the tests that need exclusive use of the
+//! cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,25 +11,26 @@ use super::results::Results;
 use super::suite::{Suite, Test};
 use crate::{Deadline, run_quietly};
 
-/// After so many seconds ginkgo ends a test and clears up behind it. The longest waits ten minutes for etcd's compaction.
+/// After this many seconds, ginkgo aborts a test and cleans up. The longest test waits ten minutes
+/// for an etcd compaction.
 const LONGEST: u64 = 1800;
 
 /// The cluster that tests are run on.
 #[derive(Debug)]
 pub(super) struct Target {
-    /// What its machines are, for the lines of progress.
+    /// The kind of machines, shown in progress lines.
     pub(super) name: &'static str,
-    /// An administrator's.
+    /// An administrator's kubeconfig.
     pub(super) kubeconfig: PathBuf,
-    /// The words before a program that is to reach the cluster.
+    /// The command prefix that lets a program reach the cluster's network.
     pub(super) seat: Vec<String>,
-    /// Whether its nodes run pods; where they do, the suite counts them and waits for the system's pods.
+    /// Whether the nodes run pods. If so, the suite counts the nodes and waits for the system pods.
     pub(super) runs_pods: bool,
-    /// How many tests it bears at a time.
+    /// How many tests can run at the same time.
     pub(super) at_once: usize,
 }
 
-/// Runs each of these tests once, says a line for each, and fails if one does.
+/// Runs each test once, prints a line for each, and fails if any test fails.
 pub(super) fn run(
     suite: &Suite,
     tests: &[Test],
@@ -36,19 +38,20 @@ pub(super) fn run(
     results: &Results,
 ) -> anyhow::Result<()> {
     let (serial, others): (Vec<_>, Vec<_>) = tests.iter().partition(|test| test.is_serial());
-    // They wait but 30 s for the control plane's kube-proxy, which has no share of a processor that others want.
+    // These tests wait only 30 s for the control plane's kube-proxy, which gets no CPU time while
+    // other processes compete for it.
     let calls_a_webhook = ["Webhook", "CustomResourceFieldSelectors"];
     let hasty = |test: &&Test| calls_a_webhook.iter().any(|word| test.name.contains(word));
     let (hasty, mut others): (Vec<_>, Vec<_>) = others.into_iter().partition(hasty);
-    // Neighbours in the list load the same machine in the same way.
+    // Spread out adjacent tests, because they put the same kind of load on the same machine.
     others.sort_by_key(|test| (!test.name.contains("[Slow]"), test.number.reverse_bits()));
     let (ended, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let one = |test: &Test| {
         let began = Instant::now();
         let (log, ended_well) = process(suite, test, on, results);
-        // No test is to blame, and all others would end the same way.
+        // A setup failure is not the test's fault, and all other tests would fail the same way.
         let begun = !log.contains("[SynchronizedBeforeSuite] [FAILED]");
-        ensure!(begun, "the suite does not take the cluster:\n{log}");
+        ensure!(begun, "the conformance suite's setup failed on this cluster:\n{log}");
         let passed = results.keep(test, &log, ended_well)?;
         let count = ended.fetch_add(1, Ordering::Relaxed) + 1;
         let (all, took) = (tests.len(), began.elapsed().as_secs());
@@ -87,7 +90,7 @@ fn side_by_side(
     })
 }
 
-/// What a test's process said, and whether it ended well.
+/// Runs one test in its own process. Returns the output and whether the process succeeded.
 fn process(suite: &Suite, test: &Test, on: &Target, results: &Results) -> (String, bool) {
     let report = results.file("running", test, "xml");
     let mut words = vec!["--pdeathsig".to_owned(), "KILL".to_owned()];
@@ -105,9 +108,9 @@ fn process(suite: &Suite, test: &Test, on: &Target, results: &Results) -> (Strin
         words.extend(["--allowed-not-ready-nodes=-1", "--num-nodes=1"].map(str::to_owned));
     }
     let words: Vec<_> = words.iter().map(String::as_str).collect();
-    // kubectl keeps what it has discovered in its home.
+    // kubectl stores its discovery cache in the home directory.
     let home = on.kubeconfig.parent().map(|home| ("HOME", home));
-    let deadline = Deadline::quiet(LONGEST + 300, "its end");
+    let deadline = Deadline::quiet(LONGEST + 300, "the test to finish");
     match run_quietly(Path::new("setpriv"), &words, home.as_slice(), &deadline) {
         Ok(ran) => (ran.stdout + &ran.stderr, ran.code == 0),
         Err(error) => (format!("{}: {error:#}\n", test.name), false),

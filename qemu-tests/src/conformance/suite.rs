@@ -1,4 +1,4 @@
-//! Upstream's test program, and the conformance tests in it.
+//! Locates the upstream `e2e.test` binary and lists its conformance tests.
 
 use std::path::{Path, PathBuf};
 
@@ -7,72 +7,72 @@ use serde_json::Value;
 
 use crate::{Deadline, peer, run_quietly};
 
-/// The suite of the Kubernetes that images have.
+/// The conformance suite for the Kubernetes version in the image.
 #[derive(Debug)]
 pub struct Suite {
     pub(super) folder: PathBuf,
-    /// All of them, as upstream lists them.
+    /// All conformance tests, in upstream's order.
     pub tests: Vec<Test>,
 }
 
 /// One conformance test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Test {
-    /// Its place in upstream's list, from 1.
+    /// The position in upstream's list, starting at 1.
     pub number: usize,
-    /// Its whole name.
+    /// The full test name.
     pub name: String,
 }
 
 impl Test {
-    /// Whether it needs the cluster for itself.
+    /// Returns whether the test needs exclusive use of the cluster.
     pub(super) fn is_serial(&self) -> bool {
         self.name.contains("[Serial]") || self.name.contains("[Disruptive]")
     }
 
-    /// What ginkgo finds it by.
+    /// Returns the ginkgo focus pattern that selects this test.
     pub(super) fn pattern(&self) -> String {
         format!(r"\Q{}\E$", self.name)
     }
 }
 
 impl Suite {
-    /// Finds it where the recipe has built it.
+    /// Loads the suite that the `just` recipe has built.
     pub fn built() -> anyhow::Result<Self> {
         let ask = |program: &Path, word: &str, deadline: Deadline| {
             let ran = run_quietly(program, &[word], &[], &deadline)?;
             ensure!(ran.code == 0, "{}: {}", program.display(), ran.stderr);
             Ok(ran.stdout)
         };
-        let built = Deadline::new(60, "the suite that the recipe builds");
+        let built = Deadline::new(60, "components.sh to locate the conformance suite");
         let folder = ask(&peer("../components.sh"), "conformance", built)?;
         let folder = PathBuf::from(folder.trim_end());
         let version = std::fs::read_to_string(folder.join("VERSION"))?;
         let (version, image) = (version.trim(), std::env::var("KUBERNETES_VERSION"));
-        let image = image.context("KUBERNETES_VERSION is not set: run the recipe")?;
+        let image = image.context("KUBERNETES_VERSION is not set: run the tests with `just`")?;
         let minor = |version: &str| version.split('.').nth(1).map(str::to_owned);
         ensure!(
             minor(version) == minor(&image),
-            "the suite is that of Kubernetes {version}, and the image has {image}: \
-             see image/components/conformance/go.mod"
+            "the conformance suite is for Kubernetes {version}, but the image has {image}: see image/components/conformance/go.mod"
         );
         let listed = Deadline::new(60, "the suite to list its tests");
         let listed = ask(&folder.join("e2e.test"), "--list-conformance-tests", listed)?;
         let listed: Vec<Value> = serde_saphyr::from_str(&listed)?;
         let test = |(entry, number): (&Value, usize)| {
-            let name = entry["codename"].as_str().context("a test without a name");
+            let name = entry["codename"].as_str().context("a listed test has no codename");
             name.map(str::to_owned).map(|name| Test { number, name })
         };
         let tests = listed.iter().zip(1..).map(test).collect::<Result<_, _>>()?;
         Ok(Self { folder, tests })
     }
 
-    /// Those that are about the API alone: no pod has to run for them.
+    /// Returns the tests that use only the API and need no running pod.
     pub fn without_pods(&self) -> anyhow::Result<Vec<Test>> {
         self.named(include_str!("no-pods.txt").lines())
     }
 
-    /// Those whose name has one of these pieces in it. Each piece has to find one.
+    /// Returns the tests whose name contains one of the substrings. Fails if a substring matches no
+    /// test.
     pub fn named<'a>(
         &self,
         pieces: impl IntoIterator<Item = &'a str>,

@@ -1,5 +1,6 @@
-//! Machines without the agent: the double plays systemd and the kubelet for whatever else makes a
-//! control plane of them. The endpoint's load balancer is before them too.
+//! Namespace machines without the agent, for building a control plane with another tool such as
+//! kubeadm. `node-double` mocks systemd and the kubelet, and a load balancer serves the cluster
+//! endpoint.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use super::programs::{Balancer, Programs};
 use crate::command::{Ran, run};
 use crate::vm::Workshop;
 
-/// Machines of somebody else's, all on. The network goes last.
+/// Running machines without the agent. The network is the last field, so that it is dropped last.
 pub struct Bare {
     /// The machines.
     pub nodes: Vec<Node>,
@@ -19,7 +20,7 @@ pub struct Bare {
 }
 
 impl Bare {
-    /// Turns machines of these names on.
+    /// Creates and powers on machines with these names.
     pub fn new(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
         let programs = Programs::from_env(double)?.without_agent();
         let (shop, net) = (Workshop::new(story)?, Net::new()?);
@@ -40,14 +41,14 @@ impl Bare {
         })
     }
 
-    /// Runs a command on a machine to its end.
+    /// Runs a command on a machine and waits for it to finish.
     pub fn run(&self, node: &Node, words: &[&str], seconds: u64) -> anyhow::Result<Ran> {
         let on = node.on()?;
         let on: Vec<_> = on.iter().map(String::as_str).collect();
         run(Path::new(on[0]), &[&on[1..], words].concat(), &[], seconds)
     }
 
-    /// All is seen: what they wrote goes.
+    /// Powers off the machines and removes their files after a successful run.
     pub fn done(self) {
         let Self {
             mut nodes,

@@ -1,6 +1,7 @@
-//! Another time for a program and all that it starts by forking. Programs ask the kernel's vDSO for the time, which is memory
-//! of their own: this writes into it how far ahead of the host they are. It is as if they had slept so long: the wall clock has
-//! moved and the boot has lasted longer, and nobody's deadline has passed. Of files the kernel says the host's time.
+//! Shifts the clock of a program and of all processes that it forks. Programs read the time through
+//! the vDSO, which is mapped into their own memory, so this module patches the vDSO to add an
+//! offset. The effect resembles a suspend: the wall clock and the boot time advance, but no
+//! monotonic deadline expires. File timestamps still use the host's time.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,10 +15,12 @@ use object::read::elf::ElfFile64;
 use object::{Endianness, Object, ObjectSymbol};
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 
-/// What stands in for the vDSO's functions: each asks the kernel by a system call and adds the last eight bytes.
+/// Machine code that replaces the vDSO's functions. Each function makes the real system call and
+/// adds the offset stored in the last eight bytes.
 #[rustfmt::skip]
 const CODE: [u8; 96] = [
-    // clock_gettime: mov eax, 228; syscall; for clocks 0 and 5 (the wall's) and 7 (the boot's): mov rdx, [ahead]; add [rsi], rdx; ret
+    // clock_gettime: mov eax, 228; syscall; for clocks 0 and 5 (realtime) and 7 (boot time): mov
+    // rdx, [ahead]; add [rsi], rdx; ret
     0xb8, 0xe4, 0, 0, 0, 0x0f, 0x05, 0x85, 0xff, 0x74, 0x0b, 0x83, 0xff, 0x05, 0x74, 0x06, 0x83, 0xff, 0x07, 0x74, 0x01, 0xc3,
     0x48, 0x8b, 0x15, 0x3b, 0, 0, 0, 0x48, 0x01, 0x16, 0xc3,
     // gettimeofday: mov eax, 96; syscall; unless rdi is null: mov rdx, [ahead]; add [rdi], rdx; ret
@@ -31,52 +34,53 @@ const CODE: [u8; 96] = [
 ];
 const AHEAD: usize = CODE.len() - 8;
 
-/// Whose place each part of the code takes.
+/// The vDSO functions to replace, and the position of each replacement in the code.
 const PARTS: [(&str, usize); 3] = [
     ("__vdso_clock_gettime", 0),
     ("__vdso_gettimeofday", 33),
     ("__vdso_time", 56),
 ];
 
-/// Makes a command of `program` whose process waits, from before its first instruction, for [`begin`]. `double` is the
-/// program that knows [`wait`].
+/// Builds a command for `program` whose process stops before its first instruction until [`resume`]
+/// is called. `double` is the binary whose `wait` subcommand calls [`exec_stopped`].
 pub fn command(double: &str, program: &str) -> Command {
     let mut command = Command::new(double);
     command.args(["wait", program]);
     command
 }
 
-/// Becomes that program. Returns only with the reason why not.
+/// Replaces this process with the program, stopped under ptrace. Returns only on failure.
 pub fn wait(words: &[&str]) -> anyhow::Result<ExitCode> {
     let [program, words @ ..] = words else {
         bail!("no program");
     };
-    ptrace::traceme().context("be stopped")?;
+    ptrace::traceme().context("enable ptrace for this process")?;
     let why = Command::new(program).args(words).exec();
     Err(why).with_context(|| format!("start {program}"))
 }
 
-/// Has a waiting process go on, so many seconds ahead. By the thread that has started it.
+/// Resumes a stopped process with its clock `ahead` seconds ahead. Must be called by the thread
+/// that spawned the process.
 pub fn begin(pid: u32, ahead: i64) -> anyhow::Result<()> {
     let raw = i32::try_from(pid)?;
-    let id = rustix::process::Pid::from_raw(raw).context("no process")?;
-    // Looked at and not taken: its end is for whoever waits for it.
+    let id = rustix::process::Pid::from_raw(raw).context("invalid process ID")?;
+    // NOWAIT leaves the exit status for the code that later waits for the process.
     let look = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
-    let seen = waitid(WaitId::Pid(id), look)?.context("it is not there")?;
+    let seen = waitid(WaitId::Pid(id), look)?.context("waitid returned no status for the process")?;
     if seen.exited() || seen.killed() {
         return Ok(());
     }
     let moved = Memory::of(&pid.to_string()).and_then(|memory| memory.replace(ahead));
-    ptrace::detach(Pid::from_raw(raw), None).context("let it go on")?;
+    ptrace::detach(Pid::from_raw(raw), None).context("resume the process")?;
     moved
 }
 
-/// Moves this process, which must not have a second thread yet.
+/// Shifts this process's clock. The process must still be single-threaded.
 pub fn own(ahead: i64) -> anyhow::Result<()> {
     Memory::of("self")?.replace(ahead)
 }
 
-/// Moves all processes that are seen here and were begun that way, and those that they have forked.
+/// Sets a new offset for every visible process whose vDSO is patched, including forked children.
 pub fn leap(ahead: i64) -> anyhow::Result<()> {
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let name = entry.file_name();
@@ -84,7 +88,7 @@ pub fn leap(ahead: i64) -> anyhow::Result<()> {
         let Some(pid) = name.to_str().filter(number) else {
             continue;
         };
-        // One that has ended since needs no time; nor has the kernel's own one of these.
+        // Skip processes that have exited, and kernel threads, which have no vDSO.
         if let Ok(memory) = Memory::of(pid) {
             memory.change(ahead)?;
         }
@@ -92,7 +96,7 @@ pub fn leap(ahead: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A process' vDSO.
+/// The vDSO of a process.
 struct Memory {
     file: File,
     start: u64,
@@ -104,7 +108,7 @@ impl Memory {
         let maps = std::fs::read_to_string(format!("/proc/{pid}/maps"))?;
         let line = maps.lines().find(|line| line.ends_with("[vdso]"));
         let range = line.and_then(|line| line.split(' ').next()?.split_once('-'));
-        let (start, end) = range.context("it has no vDSO")?;
+        let (start, end) = range.context("the process has no vDSO")?;
         let (start, end) = (
             u64::from_str_radix(start, 16)?,
             u64::from_str_radix(end, 16)?,
@@ -119,14 +123,15 @@ impl Memory {
         Ok(Self { file, start, image })
     }
 
-    /// Where the code goes: over the list of sections, which nobody reads while a program runs.
+    /// Returns the position for the replacement code. It overwrites the section header table, which
+    /// is not read at run time.
     fn place(&self) -> anyhow::Result<usize> {
-        let at = self.image.get(0x28..0x30).context("it is no ELF")?;
+        let at = self.image.get(0x28..0x30).context("the vDSO is not an ELF image")?;
         let at = u64::from_le_bytes(at.try_into()?).next_multiple_of(16);
         let place = usize::try_from(at)?;
         ensure!(
             place + CODE.len() <= self.image.len(),
-            "the vDSO has no room"
+            "the vDSO has no space for the replacement code"
         );
         Ok(place)
     }
@@ -138,7 +143,7 @@ impl Memory {
             let symbol = elf.dynamic_symbols().find(|s| s.name() == Ok(name));
             let at = symbol.with_context(|| format!("the vDSO has no {name}"))?;
             let at = at.address();
-            // jmp, by how far from its own end.
+            // A jmp whose displacement is relative to the end of the instruction.
             let far = i64::try_from(place + part)? - i64::try_from(at)? - 5;
             let far = i32::try_from(far)?.to_le_bytes();
             let jump = [&[0xe9], &far[..]].concat();

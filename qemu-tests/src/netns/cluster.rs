@@ -1,4 +1,4 @@
-//! Nodes of one cluster, with a load balancer before them.
+//! A cluster of namespace machines behind a load balancer or a virtual IP.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use crate::deadline::Deadline;
 use crate::put;
 use crate::vm::Workshop;
 
-/// The address that control planes hold by turns, where they do.
+/// The address that the control planes share in clusters with a virtual IP.
 pub const VIRTUAL_IP: &str = "192.0.2.100";
 
-/// Machines of one cluster. The network goes last.
+/// The machines of one cluster. The network is the last field, so that it is dropped last.
 pub struct Cluster {
     nodes: Vec<Node>,
     balancer: Option<Balancer>,
@@ -30,12 +30,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Machines that are off, and documents for each. A load balancer leads to them.
+    /// Creates powered-off control planes and their configs, behind a load balancer.
     pub fn new(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
         Self::with(story, double, names, &[])
     }
 
-    /// The same, with this said to `gen config` too.
+    /// Like [`Self::new`], with extra arguments for `gen config`.
     pub fn with(story: &str, double: &str, names: &[&str], more: &[&str]) -> anyhow::Result<Self> {
         let endpoint = format!("{ENDPOINT}:6443");
         let said = placed(names, 0);
@@ -44,7 +44,7 @@ impl Cluster {
         Self::described(story, double, names, &words)?.balanced(0..names.len())
     }
 
-    /// Control planes, and workers after them.
+    /// Creates control planes followed by workers.
     pub fn with_workers(
         story: &str,
         double: &str,
@@ -77,7 +77,8 @@ impl Cluster {
         Ok(self)
     }
 
-    /// Control planes, and machines of role `etcd` for their data. The load balancer leads to the former.
+    /// Creates control planes and dedicated machines with the role `etcd`. The load balancer
+    /// forwards to the control planes.
     pub fn apart(
         story: &str,
         double: &str,
@@ -92,7 +93,7 @@ impl Cluster {
         Self::described(story, double, &names, &words)?.balanced(etcd.len()..names.len())
     }
 
-    /// The same, with an address that they hold by turns.
+    /// Like [`Self::new`], but with a virtual IP instead of a load balancer.
     pub fn sharing(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
         let said = placed(names, 0);
         let words = ["--virtual-ip", VIRTUAL_IP, "--control-planes", &said];
@@ -128,7 +129,8 @@ impl Cluster {
         })
     }
 
-    /// Machines that have come together: the first began the cluster.
+    /// Creates a running cluster: bootstraps the first machine and waits until all machines have
+    /// joined.
     pub fn together(story: &str, double: &str, names: &[&str]) -> anyhow::Result<Self> {
         let mut cluster = Self::new(story, double, names)?;
         cluster.power_on(names)?;
@@ -138,14 +140,16 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Has the documents let everybody reach a port of the machines, from before they are handed over.
+    /// Adds a firewall rule that opens `port` to all sources. Call this before the configs are
+    /// applied.
     pub fn admit(&self, what: &str, port: u16) -> anyhow::Result<()> {
         let entry =
             format!("  network: {{firewall: {{ingress: [{{name: {what}, ports: [{port}]}}]}}}}\n");
         self.say("machine", &entry)
     }
 
-    /// Has the documents say more in a section, before they are handed over.
+    /// Adds `entry` to a section of every machine's config. Call this before the configs are
+    /// applied.
     pub fn say(&self, section: &str, entry: &str) -> anyhow::Result<()> {
         let begin = format!("\n{section}:\n");
         for node in &self.nodes {
@@ -154,53 +158,55 @@ impl Cluster {
         Ok(())
     }
 
-    /// Has a machine's config say other words in place of these; its file.
+    /// Replaces the first occurrence of `from` with `to` in a machine's config, and returns the
+    /// file's path.
     pub fn change(&self, name: &str, words: &str, other: &str) -> anyhow::Result<String> {
         let path = self.documents.join(format!("{name}.yaml"));
         let text = std::fs::read_to_string(&path);
         let text = text.with_context(|| format!("read {}", path.display()))?;
         ensure!(
             text.contains(words),
-            "{} has changed its shape",
+            "{} does not contain the text to replace",
             path.display()
         );
         put(&path, &text.replacen(words, other, 1))?;
         Ok(path.display().to_string())
     }
 
-    /// A machine.
+    /// Returns the machine with this name.
     pub fn node(&mut self, name: &str) -> anyhow::Result<&mut Node> {
         let node = self.nodes.iter_mut().find(|node| node.name == name);
         node.with_context(|| format!("no machine {name}"))
     }
 
-    /// The same, to look at.
+    /// Like [`Self::node`], but returns a shared reference.
     pub(super) fn named(&self, name: &str) -> anyhow::Result<&Node> {
         let node = self.nodes.iter().find(|node| node.name == name);
         node.with_context(|| format!("no machine {name}"))
     }
 
-    /// A machine and what it hangs on.
+    /// Returns a machine together with the network and the binaries that it needs.
     fn wired(&mut self, name: &str) -> anyhow::Result<(&mut Node, &Net, &Programs)> {
         let node = self.nodes.iter_mut().find(|node| node.name == name);
         let node = node.with_context(|| format!("no machine {name}"))?;
         Ok((node, &self.net, &self.programs))
     }
 
-    /// Somebody asks the network for a machine that is off, once, and gives up after 5 s: who calls the machine by
-    /// then hears that verdict, though it may be on meanwhile.
+    /// Starts a single ARP lookup for a powered-off machine, which fails after 5 s. Connections to
+    /// the machine during that time fail with the lookup, even if the machine has been powered on
+    /// since.
     pub fn asked_for(&self, name: &str) -> anyhow::Result<()> {
         let [nsenter, space] = Net::seat();
         let ask = "cd /proc/sys/net/ipv4/neigh/br0 && echo 1 >mcast_solicit && echo 5000 >retrans_time_ms \
                    && ip neigh flush dev br0 && echo >/dev/udp/$0/9";
         let words = [&space, "bash", "-c", ask, &self.named(name)?.address];
-        let deadline = Deadline::new(20, format!("somebody to ask for {name}"));
+        let deadline = Deadline::new(20, format!("the ARP lookup for {name} to start"));
         let ran = run_quietly(Path::new(&nsenter), &words, &[], &deadline)?;
-        ensure!(ran.code == 0, "ask for {name}: {}", ran.stderr);
+        ensure!(ran.code == 0, "cannot start an ARP lookup for {name}: {}", ran.stderr);
         Ok(())
     }
 
-    /// Turns machines on.
+    /// Powers on the named machines.
     pub fn power_on(&mut self, names: &[&str]) -> anyhow::Result<()> {
         for name in names {
             let (node, net, programs) = self.wired(name)?;
@@ -209,36 +215,38 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes a machine's power away.
+    /// Cuts a machine's power.
     pub fn cut_power(&mut self, name: &str) -> anyhow::Result<()> {
         let (node, net, _) = self.wired(name)?;
         node.cut_power(net);
         Ok(())
     }
 
-    /// From the next power on its time can be moved: every program asks the kernel for it, which costs a little.
+    /// Allows shifting the clock of machines that are powered on afterwards. Every clock read then
+    /// needs a system call, which is slightly slower.
     pub fn keeps_time(&mut self) {
         self.programs.ahead = Some(Arc::default());
     }
 
-    /// Moves the time of all that are on, and the operator's, by so many days.
+    /// Advances the clocks of all running machines and of the operator by `days`.
     pub fn leap(&mut self, days: i64) -> anyhow::Result<()> {
-        let ahead = self.programs.ahead.as_ref().context("its time stands")?;
+        let ahead = self.programs.ahead.as_ref().context("clock shifting is not enabled")?;
         let seconds = ahead.fetch_add(days * 86_400, Ordering::Relaxed) + days * 86_400;
-        eprintln!("{days} days pass: it is {} days later", seconds / 86_400);
-        // A question that is under way was asked before: it ends among certificates that it knows.
+        eprintln!("advancing the clock by {days} days, {} days in total", seconds / 86_400);
+        // Let in-flight requests finish first, while their certificates are still valid.
         std::thread::sleep(Duration::from_secs(1));
         for node in self.nodes.iter_mut().filter(|node| node.is_on()) {
             node.leap(seconds)?;
         }
-        // Each would look within five minutes anyway.
+        // Wake the agents now. Each would run a reconcile pass within five minutes anyway.
         let on = self.nodes.iter().filter(|node| node.is_on());
         let on: Vec<_> = on.map(|node| node.name.clone()).collect();
         let deadline = Deadline::new(60, "the agents to be woken");
         on.iter().try_for_each(|name| self.wake(name, &deadline))
     }
 
-    /// Has an agent look: the end of any unit's job wakes it.
+    /// Triggers a reconcile pass by starting a unit, because the end of any systemd job wakes the
+    /// agent.
     pub fn wake(&self, name: &str, deadline: &Deadline) -> anyhow::Result<()> {
         let on = self.named(name)?.on()?;
         let call = "busctl --quiet --address=unix:path=/run/dbus/system_bus_socket call \
@@ -251,15 +259,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits for a machine that reboots by itself, and leaves it off.
+    /// Waits until a machine goes down to reboot, and leaves it powered off.
     pub fn ended(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
         let (node, net, _) = self.wired(name)?;
         let ended = node.ended(net, seconds)?;
-        ensure!(ended == Ended::Reboot, "{name} is {ended:?}");
+        ensure!(ended == Ended::Reboot, "{name} went down with {ended:?} instead of rebooting");
         Ok(())
     }
 
-    /// Has those come back that have gone down to reboot.
+    /// Powers on all machines that have gone down to reboot.
     pub fn turns_on_what_restarts(&mut self) -> anyhow::Result<()> {
         let ended = self
             .nodes
@@ -271,7 +279,7 @@ impl Cluster {
             .try_for_each(|name| self.rebooted(name, 1))
     }
 
-    /// Waits for a machine that reboots by itself, and has it come back.
+    /// Waits until a machine goes down to reboot, and powers it on again.
     pub fn rebooted(&mut self, name: &str, seconds: u64) -> anyhow::Result<()> {
         self.ended(name, seconds)?;
         self.power_on(&[name])
@@ -282,19 +290,19 @@ impl Cluster {
         std::mem::replace(&mut self.programs.machined, binary)
     }
 
-    /// Cuts a machine's cable, or joins it.
+    /// Connects or disconnects a machine's network cable.
     pub fn cable(&mut self, name: &str, whole: bool) -> anyhow::Result<()> {
-        let what = if whole { "whole" } else { "cut" };
-        eprintln!("the cable of {name} is {what}");
+        let what = if whole { "connected" } else { "disconnected" };
+        eprintln!("the network cable of {name} is {what}");
         self.net.cable(name, whole)
     }
 
-    /// Who holds the virtual IP.
+    /// Returns the machines that hold the virtual IP.
     pub fn holders(&self) -> anyhow::Result<Vec<String>> {
         self.holders_of(VIRTUAL_IP)
     }
 
-    /// Who has an address.
+    /// Returns the running machines that have `address` on an interface.
     pub fn holders_of(&self, address: &str) -> anyhow::Result<Vec<String>> {
         let mut holders = Vec::new();
         for node in self.nodes.iter().filter(|node| node.is_on()) {
@@ -309,12 +317,12 @@ impl Cluster {
         Ok(holders)
     }
 
-    /// The story's folder.
+    /// Returns the test's directory.
     pub fn home(&self) -> &Path {
         self.shop.path()
     }
 
-    /// The story held: its folder goes, and with it all else.
+    /// Powers off the machines and removes the test's directory after the test has passed.
     pub fn done(self) {
         let Self {
             mut nodes,
@@ -331,7 +339,8 @@ impl Cluster {
     }
 }
 
-/// As `gen config` is told of them; so many are before them.
+/// Formats machines as a `name=address` list for `gen config`. `before` is the number of machines
+/// that precede them.
 fn placed(names: &[&str], before: usize) -> String {
     let at = names.iter().zip(before..);
     let at: Vec<_> = at

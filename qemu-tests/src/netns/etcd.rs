@@ -1,4 +1,5 @@
-//! Stock etcdctl at one member, from inside its machine: what it says also when nobody else hears it.
+//! Runs stock etcdctl against one member from inside its machine, so that it works even if the
+//! member is cut off from the network.
 
 use std::path::Path;
 
@@ -11,26 +12,26 @@ use crate::deadline::Deadline;
 
 const PKI: &str = "/etc/kubernetes/pki/etcd";
 
-/// What a member says of itself.
+/// The status that an etcd member reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Whom it follows; 0 is nobody.
+    /// The leader's member ID, or 0 if there is no leader.
     pub leader: u64,
-    /// In which term.
+    /// The Raft term.
     pub term: u64,
 }
 
-/// Questions to one member.
+/// An etcdctl client for the member on one machine.
 pub struct Voice<'a>(pub &'a Node);
 
 impl Voice<'_> {
-    /// Who it is and whom it follows.
+    /// Returns the member's ID, leader and term.
     pub fn status(&self, deadline: &Deadline) -> anyhow::Result<Answer> {
         let ran = self.run(&["endpoint", "status", "-w", "json"], deadline)?;
         let value: Value = serde_json::from_str(&ran.stdout).context(ran.stderr)?;
-        let status = value.pointer("/0/Status").context("no status")?;
+        let status = value.pointer("/0/Status").context("etcdctl's output has no status")?;
         let number = |at: &str| status.pointer(at).and_then(Value::as_u64).unwrap_or(0);
         Ok(Answer {
             id: number("/header/member_id"),
@@ -39,12 +40,12 @@ impl Voice<'_> {
         })
     }
 
-    /// Whether it has taken a value.
+    /// Writes a key, and returns whether the write succeeded.
     pub fn put(&self, key: &str, value: &str, deadline: &Deadline) -> anyhow::Result<bool> {
         Ok(self.run(&["put", key, value], deadline)?.code == 0)
     }
 
-    /// The value that it has itself, whatever the others have.
+    /// Reads a key from the member's local data with a serializable read, which needs no quorum.
     pub fn get(&self, key: &str, deadline: &Deadline) -> anyhow::Result<String> {
         let words = ["get", key, "--print-value-only", "--consistency=s"];
         Ok(self.run(&words, deadline)?.stdout.trim().to_owned())

@@ -1,4 +1,4 @@
-//! Clients that read by the cluster's endpoint and count what they are refused.
+//! Clients that send read requests to the cluster endpoint and count the failures.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use super::programs::Programs;
 use crate::command::run_quietly;
 use crate::deadline::Deadline;
 
-/// Some who read by the cluster's endpoint, each one request after the other: a change of etcd's leader takes
-/// two milliseconds, and one alone seldom meets it.
+/// Several concurrent readers, each sending one request at a time. An etcd leader change takes
+/// about two milliseconds, so a single reader would rarely hit it.
 pub struct Load {
     seen: Arc<Seen>,
     readers: Vec<JoinHandle<anyhow::Result<()>>>,
@@ -27,7 +27,7 @@ struct Seen {
 }
 
 impl Load {
-    /// They ask until they are told to end, for so many seconds at most.
+    /// Starts the readers. They run until they are stopped, for at most `seconds`.
     pub fn begin(cluster: &Cluster, seconds: u64) -> Self {
         let seen = Arc::<Seen>::default();
         let kubeconfig = cluster.home().join("kubeconfig");
@@ -40,7 +40,7 @@ impl Load {
         Self { seen, readers }
     }
 
-    /// Ends it: there were requests, and none failed.
+    /// Stops the readers, and checks that they sent more than 100 requests and that none failed.
     pub fn none_was_lost(self) -> anyhow::Result<()> {
         let (asked, failed) = self.end()?;
         eprintln!("{asked} requests, {failed} failed");
@@ -51,11 +51,11 @@ impl Load {
         Ok(())
     }
 
-    /// How many requests there were, and how many failed.
+    /// Stops the readers, and returns the numbers of sent and failed requests.
     pub fn end(self) -> anyhow::Result<(u32, u32)> {
         self.seen.over.store(true, Ordering::Relaxed);
         for reader in self.readers {
-            reader.join().ok().context("the load panicked")??;
+            reader.join().ok().context("a reader thread panicked")??;
         }
         let number = |counter: &AtomicU32| counter.load(Ordering::Relaxed);
         Ok((number(&self.seen.asked), number(&self.seen.failed)))
@@ -66,7 +66,7 @@ fn read(programs: &Programs, kubeconfig: &Path, seen: &Seen, seconds: u64) -> an
     let question = ["--request-timeout=30s", "get", "--raw"];
     let question = [&question[..], &["/api/v1/namespaces/default"]].concat();
     let env = [("KUBECONFIG", kubeconfig)];
-    let deadline = Deadline::new(seconds, "the load");
+    let deadline = Deadline::new(seconds, "the test to stop the readers");
     while !seen.over.load(Ordering::Relaxed) {
         let seated = programs.seated("kubectl");
         let seated: Vec<_> = seated.iter().map(String::as_str).collect();

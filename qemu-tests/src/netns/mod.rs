@@ -1,6 +1,7 @@
-//! Machines made of namespaces: a node has its own network, mounts, processes and name, and of the
-//! real thing the agent, etcd and the control plane's programs, at this machine's own speed. Around
-//! the agent is `node-double`. Needs root, and nothing of it is seen outside or outlives the test.
+//! Machines built from Linux namespaces. Each node has its own network, mounts, processes and
+//! hostname, and runs the real agent, etcd and control plane components at native speed.
+//! `node-double` mocks the rest of the system. This needs root. Nothing is visible outside the
+//! namespaces or outlives the test.
 
 mod bare;
 pub mod clock;

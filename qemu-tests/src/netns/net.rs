@@ -1,5 +1,5 @@
-//! The network between nodes: a namespace with a bridge in it, where also the operator sits, and
-//! which no route leaves.
+//! The network between nodes: a namespace with a bridge and no route to the outside. The operator's
+//! commands run in this namespace too.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -10,28 +10,30 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// How many networks a host may have at once. Inside of each all names and addresses are the same.
+/// How many test networks can exist on a host at once. All of them use the same names and addresses
+/// inside.
 const SLOTS: usize = 3;
 
-/// Which of them this process' is: it has one at a time.
+/// The slot that this process uses. A process has one network at a time.
 static SLOT: AtomicUsize = AtomicUsize::new(0);
 
-/// What this network's namespaces are called.
+/// Returns the name of one of this network's namespaces.
 fn named(what: &str) -> String {
     format!("machined-{}-{what}", SLOT.load(Ordering::Relaxed))
 }
 
-/// The one with the bridge.
+/// Returns the name of the namespace with the bridge.
 fn lan() -> String {
     named("lan")
 }
 
-/// Where the operator is, and where the cluster's endpoint.
+/// The operator's address on the bridge.
 const SEAT: &str = "192.0.2.1/24";
 /// The address of the cluster's load balancer.
 pub const ENDPOINT: &str = "192.0.2.10";
 
-/// Takes away all that is this network's, whose names begin with $0: what is in a namespace of ours is ours too.
+/// A script that deletes all namespaces whose names start with `$0`, and kills every process in
+/// them.
 const SWEEP: &str = r#"
 for name in $(ip netns list | sed -n "s/^\($0[^ ]*\).*/\1/p"); do
     for pid in $(ip netns pids "$name"); do kill -9 "$pid" 2>&-; done
@@ -39,28 +41,28 @@ for name in $(ip netns list | sed -n "s/^\($0[^ ]*\).*/\1/p"); do
 done
 exit "${failed:-0}""#;
 
-/// A network of its own, with names that nobody else on the host has.
+/// An isolated test network whose namespace names are unique on the host.
 pub struct Net {
-    /// Sweeps when this process has gone, however it went; until then nobody else takes its names, for the lock
-    /// is the sweeper's too.
+    /// A process that cleans up when this process exits for any reason. It holds the slot's lock,
+    /// so no other test can reuse the names before the cleanup is done.
     sweeper: Child,
 }
 
 impl Net {
-    /// Waits for names that are free, takes away what one left behind where even its sweeper was killed, and makes
-    /// it anew.
+    /// Waits for a free slot, removes anything left over from a run whose cleanup process was
+    /// killed, and creates the network.
     pub fn new() -> anyhow::Result<Self> {
         let alone = free()?;
         let swept = Command::new("sh").args(["-c", SWEEP, &named("")]).status();
         ensure!(
             swept.context("run sh")?.success(),
-            "an earlier network stays"
+            "cannot remove the network left over from an earlier run"
         );
         let sweeper = Command::new("sh")
             .args(["-c", &format!("read -r end; {SWEEP}"), &named("")])
             .stdin(Stdio::piped())
             .stdout(alone)
-            // What ends a test ends its whole group.
+            // Use a separate process group, because killing a test kills its whole group.
             .process_group(0)
             .spawn();
         let net = Self {
@@ -81,17 +83,18 @@ impl Net {
         Ok(net)
     }
 
-    /// How to run something where the operator is: words to put before a command.
+    /// Returns the command prefix that runs a program in the operator's network namespace.
     pub fn seat() -> [String; 2] {
         ["nsenter".to_owned(), format!("--net=/run/netns/{}", lan())]
     }
 
-    /// Puts the calling thread where the operator is, for as long as the thread lives.
+    /// Moves the calling thread into the operator's network namespace for the rest of its life.
     pub fn sit() -> anyhow::Result<()> {
         enter(&format!("/run/netns/{}", lan()))
     }
 
-    /// Gives a node its network. Its card has always the same hardware address, as a real one's.
+    /// Creates a node's network namespace and connects it to the bridge. Like a real NIC, the
+    /// interface keeps its MAC address across boots.
     pub(super) fn plug(&self, node: &str, address: &str) -> anyhow::Result<()> {
         let (lan, space, cable) = (lan(), named(node), node);
         let last = address.rsplit('.').next().unwrap_or_default();
@@ -107,13 +110,13 @@ impl Net {
         ip(&["-n", &space, "link", "set", "en0", "up"])
     }
 
-    /// Takes it away again; of a node that has none it is away.
+    /// Removes a node's link and network namespace, if they exist.
     pub(super) fn unplug(&self, node: &str) {
         let _ = ip(&["-n", &lan(), "link", "delete", node]);
         let _ = ip(&["netns", "delete", &named(node)]);
     }
 
-    /// Cuts a node's cable, or joins it.
+    /// Connects or disconnects a node's network cable.
     pub(super) fn cable(&self, node: &str, whole: bool) -> anyhow::Result<()> {
         let state = if whole { "up" } else { "down" };
         ip(&["-n", &lan(), "link", "set", node, state])
@@ -125,12 +128,12 @@ impl Drop for Net {
         drop(self.sweeper.stdin.take());
         match self.sweeper.wait() {
             Ok(status) if status.success() => {}
-            ended => eprintln!("the network is not taken away: {ended:?}"),
+            ended => eprintln!("cannot remove the test network: {ended:?}"),
         }
     }
 }
 
-/// Takes the first names that nobody has, or waits for the first.
+/// Locks the first free slot, or waits for slot 0 if all are in use.
 fn free() -> anyhow::Result<File> {
     let open = |slot: usize| {
         SLOT.store(slot, Ordering::Relaxed);
@@ -148,14 +151,14 @@ fn free() -> anyhow::Result<File> {
     Ok(lock)
 }
 
-/// Puts the calling thread into a network.
+/// Moves the calling thread into the network namespace at this path.
 pub(super) fn enter(space: &str) -> anyhow::Result<()> {
     let file = File::open(space).with_context(|| format!("open {space}"))?;
     let kind = Some(LinkNameSpaceType::Network);
     move_into_link_name_space(file.as_fd(), kind).with_context(|| format!("enter {space}"))
 }
 
-/// Where a node's processes are put.
+/// Returns the path of a node's network namespace.
 pub(super) fn space(node: &str) -> String {
     format!("/run/netns/{}", named(node))
 }

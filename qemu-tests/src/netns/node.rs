@@ -1,4 +1,4 @@
-//! A node: its disk, its power and its console.
+//! A single namespace machine, with its disk, power switch and console.
 
 use std::fs::File;
 use std::io::Write;
@@ -15,23 +15,23 @@ use crate::deadline::Deadline;
 use crate::put;
 use crate::serial::Serial;
 
-/// Becomes the node's first process.
+/// The script that sets up the node's root file system and becomes its PID 1.
 const ROOT: &str = include_str!("root.sh");
 
-/// How a node went down by itself.
+/// How a node shut itself down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// It turned itself off.
+    /// The node powered off.
     Off,
-    /// It wants to start again.
+    /// The node requested a reboot.
     Reboot,
 }
 
-/// A machine. Dropped, it is off.
+/// A namespace machine. Dropping it powers it off.
 pub struct Node {
-    /// Its name, also as the cluster's.
+    /// The machine's name, which is also its Kubernetes node name.
     pub name: String,
-    /// Its address.
+    /// The machine's IP address.
     pub address: String,
     folder: PathBuf,
     power: Option<Power>,
@@ -45,7 +45,7 @@ struct Power {
 }
 
 impl Node {
-    /// One that is off, with an empty disk in a story's folder.
+    /// Creates a powered-off machine with an empty disk, in a subdirectory of `parent`.
     pub fn new(above: &Path, name: &str, address: &str, enrolment: &[u8]) -> anyhow::Result<Self> {
         let folder = above.join(name);
         std::fs::create_dir_all(folder.join("credentials"))?;
@@ -59,13 +59,13 @@ impl Node {
         })
     }
 
-    /// Turns it on.
+    /// Powers the machine on.
     pub fn power_on(&mut self, net: &Net, programs: &Programs) -> anyhow::Result<()> {
-        ensure!(self.power.is_none(), "{} is on", self.name);
-        eprintln!("{} is turned on", self.name);
+        ensure!(self.power.is_none(), "{} is already powered on", self.name);
+        eprintln!("powering on {}", self.name);
         net.unplug(&self.name);
         net.plug(&self.name, &self.address)?;
-        // A node never outlives who turned it on, however that one ends.
+        // The node must not outlive the test process, however that process exits.
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL", "nsenter"])
@@ -85,12 +85,12 @@ impl Node {
         let errors = self.folder.join("root.log");
         let errors = File::options().create(true).append(true).open(errors)?;
         let mut child = command.stderr(errors).spawn().context("start a node")?;
-        let orders = child.stdin.take().context("no way to give orders")?;
-        let out = child.stdout.take().context("no console")?;
+        let orders = child.stdin.take().context("the node's stdin is not piped")?;
+        let out = child.stdout.take().context("the node's stdout is not piped")?;
         let serial = Serial::follow(out, &log)?;
-        let deadline = Deadline::new(20, format!("the first process of {}", self.name));
+        let deadline = Deadline::new(20, format!("PID 1 of {} to start", self.name));
         let first = loop {
-            // Until it has a root of its own, its paths are the host's.
+            // Until the process has switched to its own root, its paths refer to the host's files.
             if let Some(first) = only_child(child.id())
                 && has_own_root(first)
             {
@@ -108,70 +108,71 @@ impl Node {
         Ok(())
     }
 
-    /// Whether it is on.
+    /// Returns whether the machine is powered on.
     pub fn is_on(&self) -> bool {
         self.power.is_some()
     }
 
-    /// Takes the power away, at once. What is on its disk stays.
+    /// Cuts the power immediately. The disk's content is kept.
     pub fn cut_power(&mut self, net: &Net) {
         if let Some(power) = self.power.take() {
-            eprintln!("the power of {} is cut", self.name);
+            eprintln!("cutting the power of {}", self.name);
             drop(power);
         }
         net.unplug(&self.name);
     }
 
-    /// Empties its disk, which needs its power off.
+    /// Erases the disk. The machine must be powered off.
     pub fn wipe_disk(&mut self) -> anyhow::Result<()> {
-        ensure!(self.power.is_none(), "{} is on", self.name);
-        eprintln!("the disk of {} is wiped", self.name);
+        ensure!(self.power.is_none(), "cannot wipe the disk of {} while it is powered on", self.name);
+        eprintln!("wiping the disk of {}", self.name);
         Ok(std::fs::remove_dir_all(self.folder.join("disk"))?)
     }
 
-    /// Kills the agent at once, or a static pod's process; whoever looks after it starts it again.
+    /// Sends SIGKILL to the agent, another unit or a static pod. Its supervisor restarts it.
     pub fn kill(&mut self, name: &str) -> anyhow::Result<()> {
-        eprintln!("{name} of {} is killed", self.name);
+        eprintln!("killing {name} on {}", self.name);
         self.order(&format!("kill {name}"))
     }
 
-    /// Stops a static pod's process where it is, so that it takes connections and never answers.
+    /// Sends SIGSTOP to a static pod, so that it accepts connections but never responds.
     pub fn freeze(&mut self, name: &str) -> anyhow::Result<()> {
-        eprintln!("{name} of {} is frozen", self.name);
+        eprintln!("freezing {name} on {}", self.name);
         self.order(&format!("freeze {name}"))
     }
 
-    /// Has it go on.
+    /// Resumes a frozen static pod.
     pub fn thaw(&mut self, name: &str) -> anyhow::Result<()> {
         self.order(&format!("thaw {name}"))
     }
 
-    /// Starts a program that is none of the node's own; it ends with the node, told as all others are.
+    /// Starts an extra process on the node. It gets SIGTERM with all other processes when the node
+    /// shuts down.
     pub fn run_beside(&mut self, words: &str) -> anyhow::Result<()> {
         self.order(&format!("run {words}"))
     }
 
-    /// Moves its wall clock to so many seconds ahead of the host's.
+    /// Sets the wall clock to `ahead` seconds ahead of the host's.
     pub(super) fn leap(&mut self, ahead: i64) -> anyhow::Result<()> {
         self.order(&format!("ahead {ahead}"))?;
         self.console(&format!("is {ahead} s ahead"), 20).map(drop)
     }
 
     fn order(&mut self, order: &str) -> anyhow::Result<()> {
-        let power = self.power.as_mut().context("it is off")?;
+        let power = self.power.as_mut().context("the machine is powered off")?;
         Ok(writeln!(power.orders, "{order}")?)
     }
 
-    /// Waits for a line on the console since it was turned on.
+    /// Waits for a console line that contains `text`, printed since the machine was powered on.
     pub fn console(&self, text: &str, seconds: u64) -> anyhow::Result<String> {
-        let power = self.power.as_ref().context("it is off")?;
+        let power = self.power.as_ref().context("the machine is powered off")?;
         let what = format!("{text:?} on the console of {}", self.name);
         power.serial.wait(text, &Deadline::new(seconds, what))
     }
 
-    /// Waits until it has gone down by itself.
+    /// Waits until the machine shuts itself down.
     pub fn ended(&mut self, net: &Net, seconds: u64) -> anyhow::Result<Ended> {
-        let power = self.power.as_mut().context("it is off")?;
+        let power = self.power.as_mut().context("the machine is powered off")?;
         let deadline = Deadline::new(seconds, format!("{} to go down", self.name));
         let status = loop {
             if let Some(status) = power.child.try_wait()? {
@@ -185,32 +186,35 @@ impl Node {
         match status.code() {
             Some(10) => Ok(Ended::Off),
             Some(11) => Ok(Ended::Reboot),
-            _ => bail!("{} ended with {status}: see its console.log", self.name),
+            _ => bail!("{} exited unexpectedly with {status}: see its console.log", self.name),
         }
     }
 
-    /// Whether it has gone down by itself, and nobody has waited for that yet.
+    /// Returns whether the machine has shut itself down and [`Self::wait_for_shutdown`] has not
+    /// been called yet.
     pub(super) fn has_ended(&mut self) -> bool {
         self.power
             .as_mut()
             .is_some_and(|power| matches!(power.child.try_wait(), Ok(Some(_))))
     }
 
-    /// A file of its own, as the host sees it.
+    /// Returns the host path of a file on the machine.
     pub fn path(&self, path: &str) -> anyhow::Result<PathBuf> {
-        let power = self.power.as_ref().context("it is off")?;
-        // Its root is in memory, and only seen from inside: by way of one that is there.
+        let power = self.power.as_ref().context("the machine is powered off")?;
+        // The root file system is in memory and mounted only inside the node, so go through one of
+        // its processes.
         Ok(PathBuf::from(format!("/proc/{}/root{path}", power.first)))
     }
 
-    /// Puts the calling thread into its network, for as long as the thread lives.
+    /// Moves the calling thread into the machine's network namespace for the rest of its life.
     pub fn enter(&self) -> anyhow::Result<()> {
         super::net::enter(&space(&self.name))
     }
 
-    /// How to run something on it, with its own root and processes: words to put before a command.
+    /// Returns the command prefix that runs a program on the machine, in all of its namespaces and
+    /// its root.
     pub fn on(&self) -> anyhow::Result<Vec<String>> {
-        let power = self.power.as_ref().context("it is off")?;
+        let power = self.power.as_ref().context("the machine is powered off")?;
         let words = format!(
             "nsenter --target={} --mount --net --pid --uts --ipc --root --wd",
             power.first
@@ -218,7 +222,7 @@ impl Node {
         Ok(words.split(' ').map(str::to_owned).collect())
     }
 
-    /// How to run something in its network: words to put before a command.
+    /// Returns the command prefix that runs a program in the machine's network namespace only.
     pub fn inside(&self) -> [String; 2] {
         let space = space(&self.name);
         ["nsenter".to_owned(), format!("--net={space}")]
@@ -226,7 +230,7 @@ impl Node {
 }
 
 impl Drop for Power {
-    // With the first process the kernel ends all others of its namespace, and waits for them.
+    // When PID 1 dies, the kernel kills all other processes in its namespace and waits for them.
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             let first = self.first.to_string();
@@ -238,7 +242,7 @@ impl Drop for Power {
 
 fn has_own_root(pid: u32) -> bool {
     let root = |of: &str| std::fs::metadata(of).map(|root| (root.dev(), root.ino()));
-    // One that has ended is looked for again.
+    // If the process has exited, this returns `false` and the caller retries.
     let (its, ours) = (root(&format!("/proc/{pid}/root/")), root("/"));
     its.is_ok_and(|its| ours.is_ok_and(|ours| its != ours))
 }

@@ -1,4 +1,5 @@
-//! The operator's hands: what is asked of a cluster from where people are.
+//! Operator actions on a cluster: running machinectl and kubectl from the operator's network
+//! namespace, and waiting for conditions.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,33 +15,34 @@ use crate::deadline::Deadline;
 const MIN_POLL_PAUSE: Duration = Duration::from_millis(250);
 const MAX_POLL_PAUSE: Duration = Duration::from_secs(1);
 
-/// A member of etcd, as `machinectl etcd members` shows it.
+/// An etcd member, as listed by `machinectl etcd members`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its name; empty before its first start.
+    /// The member's name, which is empty before its first start.
     pub name: String,
-    /// Its id.
+    /// The member ID.
     pub id: String,
-    /// Whether it has no vote yet.
+    /// Whether the member is a learner, which cannot vote.
     pub learner: bool,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// Whether it answers.
+    /// Whether the member responds.
     pub answers: bool,
 }
 
 impl Cluster {
-    /// As `-n` wants it.
+    /// Returns the machine's `name=address` value for `-n`.
     pub fn at(&self, name: &str) -> anyhow::Result<String> {
         Ok(format!("{name}={}", self.named(name)?.address))
     }
 
-    /// Runs machinectl where the operator is.
+    /// Runs machinectl in the operator's network namespace. Returns its standard output, or an
+    /// error if it fails.
     pub fn machinectl(&self, args: &[&str], seconds: u64) -> anyhow::Result<String> {
         succeeded(self.machinectl_ends(args, seconds)?, "machinectl", args)
     }
 
-    /// The same, however it ends.
+    /// Like [`Self::machinectl`], but returns the output whatever the exit code is.
     pub fn machinectl_ends(&self, args: &[&str], seconds: u64) -> anyhow::Result<Ran> {
         let seated = self.programs.seated(&machinectl()?);
         let seated: Vec<_> = seated.iter().map(String::as_str).collect();
@@ -54,7 +56,7 @@ impl Cluster {
         )
     }
 
-    /// The same, for what is asked again and again.
+    /// Like [`Self::machinectl_output`], but without logging. Use it for polling.
     pub fn ask(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<Ran> {
         let seated = self.programs.seated(&machinectl()?);
         let seated: Vec<_> = seated.iter().map(String::as_str).collect();
@@ -68,7 +70,8 @@ impl Cluster {
         )
     }
 
-    /// Runs stock kubectl where the operator is, as administrator at the cluster's endpoint.
+    /// Runs stock kubectl in the operator's network namespace, as administrator, against the
+    /// cluster endpoint.
     pub fn kubectl(&self, args: &[&str], deadline: &Deadline) -> anyhow::Result<Ran> {
         let seated = self.programs.seated("kubectl");
         let seated: Vec<_> = seated.iter().map(String::as_str).collect();
@@ -79,7 +82,8 @@ impl Cluster {
         run_quietly(Path::new(seated[0]), &words, &env, deadline)
     }
 
-    /// Hands machines their configs, all at once.
+    /// Waits until the machines are in maintenance mode, and applies their configs with one
+    /// command.
     pub fn enrol(&self, names: &[&str]) -> anyhow::Result<()> {
         for name in names {
             self.named(name)?.console("machined: maintenance", 60)?;
@@ -101,7 +105,7 @@ impl Cluster {
         self.machinectl(&words, 60).map(drop)
     }
 
-    /// Begins the cluster on a machine, waits for that, and gets the kubeconfig.
+    /// Bootstraps the cluster on a machine, waits for that to finish, and fetches the kubeconfig.
     pub fn bootstrap(&self, name: &str, seconds: u64) -> anyhow::Result<()> {
         let at = self.at(name)?;
         self.machinectl(
@@ -111,7 +115,7 @@ impl Cluster {
         self.take_kubeconfig(name)
     }
 
-    /// Gets the administrator's kubeconfig from a machine.
+    /// Fetches the administrator's kubeconfig from a machine.
     pub fn take_kubeconfig(&self, name: &str) -> anyhow::Result<()> {
         let path = self.home().join("kubeconfig").display().to_string();
         let at = self.at(name)?;
@@ -119,7 +123,7 @@ impl Cluster {
             .map(drop)
     }
 
-    /// etcd's members as one of these machines knows them.
+    /// Returns the etcd members as reported by one of the machines in `at`.
     pub fn members(&self, at: &[&str], deadline: &Deadline) -> anyhow::Result<Vec<Member>> {
         let at: Vec<_> = at
             .iter()
@@ -129,7 +133,7 @@ impl Cluster {
         let ran = self.ask(&["etcd", "members", "-n", &at, "-o", "json"], deadline)?;
         let text = succeeded(ran, "machinectl", &["etcd", "members"])?;
         let value: Value = serde_json::from_str(&text)?;
-        let members = value["members"].as_array().context("no members")?;
+        let members = value["members"].as_array().context("the output of `etcd members` has no member list")?;
         let text = |member: &Value, key: &str| member[key].as_str().unwrap_or_default().to_owned();
         let member = |member: &Value| Member {
             name: text(member, "name"),
@@ -141,7 +145,7 @@ impl Cluster {
         Ok(members.iter().map(member).collect())
     }
 
-    /// Names of nodes that are Ready, in order.
+    /// Returns the names of the Ready nodes, in sorted order.
     pub fn ready(&self, deadline: &Deadline) -> anyhow::Result<Vec<String>> {
         self.ready_by(&[], deadline)
     }
@@ -155,7 +159,7 @@ impl Cluster {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Waits until all of these have a vote and are Ready nodes, and nobody else has a place in etcd.
+    /// Waits until these machines are etcd voters and Ready nodes, and etcd has no other members.
     pub fn until_together(&mut self, names: &[&str], seconds: u64) -> anyhow::Result<()> {
         let what = format!("{} to be voters and Ready", names.join(", "));
         let first = names.first().map_or("", |name| name).to_owned();
@@ -169,18 +173,19 @@ impl Cluster {
             voters.sort();
             ensure!(
                 members.len() == names.len() && voters == names,
-                "etcd has {members:?}"
+                "the etcd members are {members:?}"
             );
-            // The endpoint may lead to an API server that takes connections seconds before it answers.
+            // Query one API server directly. The endpoint may lead to an API server that accepts
+            // connections seconds before it responds.
             let server = format!("--server=https://{}:6443", this.named(&first)?.address);
             let ready = this.ready_by(&[&server], deadline)?;
             let missing = names.iter().find(|name| !ready.contains(name));
-            ensure!(missing.is_none(), "Ready are {ready:?}");
+            ensure!(missing.is_none(), "the Ready nodes are {ready:?}");
             Ok(())
         })
     }
 
-    /// Waits until these have a vote and answer, and nobody else has a place in etcd.
+    /// Waits until these machines are reachable etcd voters, and etcd has no other members.
     pub fn until_voters(&mut self, names: &[&str], seconds: u64) -> anyhow::Result<()> {
         let what = format!("{} to be voters", names.join(", "));
         self.until(seconds, &what, |this, deadline| {
@@ -190,24 +195,25 @@ impl Cluster {
             voters.sort_unstable();
             ensure!(
                 members.len() == names.len() && voters == names,
-                "etcd has {members:?}"
+                "the etcd members are {members:?}"
             );
             Ok(())
         })
     }
 
-    /// Waits until a machine has left etcd by order: its data is aside too, and it may join anew.
+    /// Waits until a machine has left etcd on request. Its data has then been set aside, and it can
+    /// rejoin.
     pub fn until_left(&mut self, name: &str) -> anyhow::Result<()> {
         let at = self.at(name)?;
         let what = format!("{name} to have left etcd");
         self.until(180, &what, |this, deadline| {
             let status = this.ask(&["status", "-n", &at], deadline)?.stdout;
-            ensure!(status.contains("left etcd by order"), "{status}");
+            ensure!(status.contains("left etcd at an operator's request"), "{status}");
             Ok(())
         })
     }
 
-    /// Asks again and again until it holds; in the end says why it did not.
+    /// Polls `check` until it succeeds. On timeout, the error includes the last failure.
     pub fn until(
         &mut self,
         seconds: u64,
@@ -227,7 +233,8 @@ impl Cluster {
                 told = text;
             }
             deadline.left().with_context(|| told.clone())?;
-            // Each check starts kubectl or machinectl, and takes processor time from the other tests' clusters.
+            // Back off, because each check starts kubectl or machinectl and takes CPU time from
+            // other tests' clusters.
             std::thread::sleep((2 * started.elapsed()).clamp(MIN_POLL_PAUSE, MAX_POLL_PAUSE));
         }
     }
@@ -235,7 +242,7 @@ impl Cluster {
 
 fn machinectl() -> anyhow::Result<String> {
     let path = std::env::var("MACHINECTL");
-    path.context("MACHINECTL must name the machinectl to try: run the recipe")
+    path.context("MACHINECTL must be set to the path of the machinectl under test: run the tests with `just`")
 }
 
 fn succeeded(ran: Ran, program: &str, args: &[&str]) -> anyhow::Result<String> {

@@ -1,4 +1,4 @@
-//! What runs on a node, and what is before them all.
+//! The binaries that run on namespace nodes, and the load balancer in front of the nodes.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -9,32 +9,32 @@ use anyhow::Context;
 
 use super::net::{ENDPOINT, Net};
 
-/// What runs on a node.
+/// The binaries that run on a node, and their clock offset.
 #[derive(Debug, Clone)]
 pub struct Programs {
-    /// What is around the agent.
+    /// The `node-double` binary, which mocks the system around the agent.
     pub double: PathBuf,
     /// The agent.
     pub machined: PathBuf,
-    /// The folder of the control plane's programs.
+    /// The directory of the control plane binaries.
     pub kubernetes: PathBuf,
-    /// By how many seconds all of them are ahead of the host, where that changes.
+    /// How many seconds all nodes' clocks are ahead of the host's, if clock shifting is enabled.
     pub ahead: Option<Arc<AtomicI64>>,
 }
 
 impl Programs {
-    /// The same without an agent: what is on a machine of somebody else's.
+    /// Removes the agent, for machines that another tool manages.
     pub(super) fn without_agent(self) -> Self {
         let machined = PathBuf::new();
         Self { machined, ..self }
     }
 
-    /// From the variables that the recipe sets.
+    /// Reads the paths from the environment variables that the `just` recipe sets.
     pub fn from_env(double: &str) -> anyhow::Result<Self> {
         let path = |variable: &str| {
             let path = std::env::var_os(variable).map(PathBuf::from);
             let path = path.filter(|path| path.exists());
-            path.with_context(|| format!("{variable} must name what to try: run the recipe"))
+            path.with_context(|| format!("{variable} must be set to an existing path: run the tests with `just`"))
         };
         Ok(Self {
             double: double.into(),
@@ -44,13 +44,14 @@ impl Programs {
         })
     }
 
-    /// How many seconds that are now.
+    /// Returns the current clock offset, if clock shifting is enabled.
     pub(super) fn seconds(&self) -> Option<i64> {
         let ahead = self.ahead.as_ref();
         ahead.map(|ahead| ahead.load(Ordering::Relaxed))
     }
 
-    /// How to run a program where the operator is, in the cluster's time.
+    /// Returns the command line that runs `program` in the operator's network namespace with the
+    /// cluster's clock offset.
     pub(super) fn seated(&self, program: &str) -> Vec<String> {
         let mut words = Net::seat().to_vec();
         if let Some(seconds) = self.seconds() {
@@ -62,7 +63,7 @@ impl Programs {
     }
 }
 
-/// What the cluster's endpoint leads to.
+/// The mock load balancer process that serves the cluster endpoint.
 pub(super) struct Balancer(Child);
 
 impl Balancer {

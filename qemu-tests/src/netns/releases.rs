@@ -1,4 +1,5 @@
-//! Releases for machines made of namespaces: signed files as real ones are, with parts that nothing starts.
+//! Builds releases for namespace machines. They are signed like real releases, but contain dummy
+//! parts that are never booted.
 
 use std::path::Path;
 
@@ -9,7 +10,8 @@ use super::cluster::Cluster;
 use crate::command::run;
 use crate::put;
 
-/// Makes `$1.release` in the current folder, signed by `$2.key`. `$3` is more of its manifest.
+/// A script that creates `$1.release` in the current directory, signed with `$2.key`. `$3` holds
+/// extra manifest fields.
 const RELEASE: &str = r#"
 set -eu
 mkdir "$1"
@@ -28,7 +30,8 @@ tar -C "$1" --format=ustar -cf "$1.release" manifest.json manifest.sig usr kerne
 "#;
 
 impl Cluster {
-    /// Has these machines run version 1.0.0, with room for another, and believe the key `owner`. Before they are turned on.
+    /// Gives these machines A/B slots with version 1.0.0 running, and makes the configs trust the
+    /// release key `owner`. Call this before powering them on.
     pub fn with_slots(&self, names: &[&str]) -> anyhow::Result<()> {
         let key = self.shell("openssl genpkey -algorithm ed25519 -out owner.key && openssl pkey -in owner.key -pubout", &[])?;
         self.say(
@@ -42,14 +45,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Has version 1.0.0 on these machines be one with Kubernetes 1.35 and etcd 3.6 alone, and their configs name that; the file of a
-    /// release 1.1.0 that has all minors from there on. After [`Cluster::with_slots`].
+    /// Makes version 1.0.0 on these machines contain only Kubernetes 1.35 and etcd 3.6, and pins
+    /// their configs to Kubernetes 1.35. Returns the path of a release 1.1.0 that contains those
+    /// and all newer minor versions. Call this after [`Cluster::with_slots`].
     pub fn with_old_minors(&self, names: &[&str]) -> anyhow::Result<String> {
         let version = |folder: &str| {
             let file = self.programs.kubernetes.join(folder).join("VERSION");
             std::fs::read_to_string(file)
                 .map(|text| text.trim().to_owned())
-                .with_context(|| format!("{folder} is missing: run the recipe"))
+                .with_context(|| format!("the binaries for {folder} are missing: run the tests with `just`"))
         };
         let (oldest, between, etcd) = (version("v1.35")?, version("v1.36")?, version("v3.6")?);
         let newest = std::env::var("KUBERNETES_VERSION")?;
@@ -73,7 +77,7 @@ impl Cluster {
         Ok(format!("{}/1.1.0.release", self.home().display()))
     }
 
-    /// Has a version say on a machine that it has these of Kubernetes and etcd, the newest first.
+    /// Sets the Kubernetes and etcd versions that an OS version reports on a machine, newest first.
     pub fn plays(
         &self,
         name: &str,
@@ -91,12 +95,13 @@ impl Cluster {
         )
     }
 
-    /// Has the program at this path of the image end at once on a machine; with an empty path none does.
+    /// Makes the binary at this image path fail at once on a machine. An empty path restores all
+    /// binaries.
     pub fn breaks(&self, name: &str, program: &str) -> anyhow::Result<()> {
         put(&self.home().join(name).join("disk/slots/fails"), program)
     }
 
-    /// Whether another version starts on a machine.
+    /// Sets whether the machine can boot another version.
     pub fn starts_others(&self, name: &str, starts: bool) -> anyhow::Result<()> {
         let broken = self.home().join(name).join("disk/slots/broken");
         if starts {
@@ -106,13 +111,13 @@ impl Cluster {
         }
     }
 
-    /// The file of a release that is signed by the key of this name.
+    /// Builds a release that is signed with the named key, and returns its path.
     pub fn release(&self, version: &str, key: &str) -> anyhow::Result<String> {
         self.shell(RELEASE, &[version, key])?;
         Ok(format!("{}/{version}.release", self.home().display()))
     }
 
-    /// Whether a control plane has a release for the others.
+    /// Returns whether a control plane has cached a release for the other machines.
     pub fn keeps_a_release(&self, name: &str) -> bool {
         self.home()
             .join(name)
@@ -120,12 +125,13 @@ impl Cluster {
             .exists()
     }
 
-    /// Waits until `rollout status` says this, by whichever control plane; all that it says.
+    /// Waits until `rollout status` from any control plane contains `expected`, and returns the
+    /// full output.
     pub fn until_rollout(&mut self, words: &str, seconds: u64) -> anyhow::Result<String> {
         let mut said = String::new();
         self.until(
             seconds,
-            &format!("the rollout to say {words:?}"),
+            &format!("the rollout status to contain {words:?}"),
             |this, deadline| {
                 let ran = this.ask(&["rollout", "status", "--request-timeout", "3s"], deadline)?;
                 said = ran.stdout;
@@ -138,7 +144,8 @@ impl Cluster {
         Ok(said)
     }
 
-    /// What kubectl says to these words, once it succeeds.
+    /// Retries kubectl with these space-separated arguments until it succeeds, and returns its
+    /// output.
     pub fn until_kubectl(&mut self, words: &str) -> anyhow::Result<String> {
         let mut said = String::new();
         self.until(120, words, |this, deadline| {

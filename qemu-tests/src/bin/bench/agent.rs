@@ -1,4 +1,5 @@
-//! The agent while it has nothing to do, read without asking it.
+//! Measures the idle agent's memory and CPU use from outside, so that the measurement causes no
+//! work for the agent.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,8 @@ use qemu_tests::{Deadline, machinectl};
 
 use crate::table::Table;
 
-/// Reads, without asking the agent, what the kernel knows of it, every ten seconds.
+/// A script that prints the agent's CPU and memory counters from the kernel to the console every
+/// ten seconds.
 pub const PROBE: &str = r#"while sleep 10; do
     cgroup=/sys/fs/cgroup/system.slice/machined.service
     read -r pid <$cgroup/cgroup.procs && [ "$pid" ] || continue
@@ -21,17 +23,17 @@ pub const PROBE: &str = r#"while sleep 10; do
 done
 "#;
 
-/// The unit that runs it.
+/// The systemd unit that runs [`PROBE`].
 pub const UNIT: &str = "[Unit]\nDescription=Bench probe\n[Service]\nImportCredential=bench.probe\n\
     ExecStart=/usr/bin/sh %d/bench.probe\n";
 
-/// From the moment the machine is settled to the first sample that counts.
+/// The delay between the machine becoming settled and the first sample that counts.
 const CALM: Duration = Duration::from_secs(30);
 
-/// How long the settled agent is watched.
+/// How long the settled agent is measured.
 const WATCHED: Duration = Duration::from_secs(120);
 
-/// One line of the probe.
+/// One line of the probe's output.
 struct Sample {
     up: f64,
     usage_us: f64,
@@ -41,23 +43,23 @@ struct Sample {
     pid: f64,
 }
 
-/// What was seen of the agent once it had nothing left to do.
+/// Measurements of the idle agent.
 pub struct Agent {
     first: Sample,
     last: Sample,
     looks: u64,
 }
 
-/// Leaves the settled machine alone, and reads what its probe wrote meanwhile.
+/// Leaves the settled machine idle for a while, then reads the samples that the probe printed.
 pub fn watch(home: &Path, node: &str) -> anyhow::Result<Agent> {
     let before = looks(home, node)?;
     let seconds = (CALM + WATCHED).as_secs();
-    eprintln!("bench: leaving the settled agent alone for {seconds} s");
+    eprintln!("bench: measuring the idle agent for {seconds} s");
     let log = home.join("cp1.serial.log");
     std::thread::sleep(CALM);
     let calm = samples(&log)?.len();
     std::thread::sleep(WATCHED);
-    // A sample comes every ten seconds, later on a slow machine.
+    // The probe prints a sample every ten seconds, or less often on a slow machine.
     let deadline = Deadline::new(60, "samples of the settled agent");
     let mut seen = samples(&log)?;
     while seen.len() < calm + 2 {
@@ -65,7 +67,7 @@ pub fn watch(home: &Path, node: &str) -> anyhow::Result<Agent> {
         std::thread::sleep(Duration::from_secs(1));
         seen = samples(&log)?;
     }
-    // The window is between samples, so what is asked here is outside of it.
+    // The measurement window ends at the last sample, so this request does not affect it.
     let looks = looks(home, node)?.saturating_sub(before);
     let last = seen.pop().context("no last sample")?;
     Ok(Agent {
@@ -81,16 +83,16 @@ fn looks(home: &Path, node: &str) -> anyhow::Result<u64> {
         let rest = rest.trim_start().chars();
         rest.take_while(char::is_ascii_digit).collect::<String>()
     });
-    let digits = digits.with_context(|| format!("no looks in the status {text}"))?;
+    let digits = digits.with_context(|| format!("the status has no `looks` field: {text}"))?;
     digits
         .parse()
-        .with_context(|| format!("looks are {digits:?}"))
+        .with_context(|| format!("the status field `looks` is not a number: {digits:?}"))
 }
 
 fn samples(log: &Path) -> anyhow::Result<Vec<Sample>> {
     let bytes = std::fs::read(log).with_context(|| format!("read {}", log.display()))?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    // The full stop says that the line is whole.
+    // The final period marks a complete line.
     let whole = |line: &&str| line.contains("bench: agent ") && line.trim_end().ends_with('.');
     Ok(text.lines().filter(whole).filter_map(sample).collect())
 }
@@ -114,28 +116,28 @@ fn sample(line: &str) -> Option<Sample> {
 }
 
 impl Agent {
-    /// Its rows of the table.
+    /// Adds the agent's rows to the table.
     pub fn rows(&self, table: &mut Table) {
         let (first, last) = (&self.first, &self.last);
         let mib = |kib: f64| kib / 1024.0;
         table.bound("agent: resident, steady", "MiB", mib(last.rss_kib), 12.0);
         let parts = format!("{:.1} MiB", mib(last.anon_kib));
-        table.tell("agent: of that its own, not the file's pages", parts);
+        table.tell("agent: resident, anonymous pages only", parts);
         table.tell(
             "agent: resident, peak since it started",
             format!("{:.1} MiB", mib(last.peak_kib)),
         );
         let window = last.up - first.up;
         let percent = (last.usage_us - first.usage_us) / 1e6 / window * 100.0;
-        table.bound("agent: processor when idle", "% of a core", percent, 0.1);
+        table.bound("agent: CPU when idle", "% of a core", percent, 0.1);
         table.tell(
-            "agent: full looks from settled to the end of that",
+            "agent: full reconcile passes while idle",
             self.looks.to_string(),
         );
-        table.note(format!("idle window: {window:.0} s of the guest's time"));
+        table.note(format!("idle window: {window:.0} s of guest time"));
         if (first.pid - last.pid).abs() > 0.5 {
             table.note(
-                "the agent was restarted inside the idle window: its figures are of two processes",
+                "the agent restarted during the idle window, so its figures mix two processes",
             );
         }
     }

@@ -1,5 +1,6 @@
-//! A thousand configs from one command line. The agents are simulated: each has an address, a name and a
-//! certificate of its own, asks for the client's, and accepts what it is sent.
+//! Benchmarks applying a thousand configs with one machinectl command. The agents are simulated:
+//! each has its own address, name and certificate, requires a client certificate, and accepts any
+//! config.
 
 use std::convert::Infallible;
 use std::io::Read;
@@ -34,17 +35,17 @@ use crate::table::Table;
 const AGENTS: usize = 1000;
 const TIMES: usize = 3;
 
-/// Where the agents listen, on addresses of the loopback network.
+/// The port on which the agents listen. Each agent has its own loopback address.
 const PORT: u16 = 50_000;
 
-/// What one command cost.
+/// The cost of one command.
 struct Cost {
     seconds: f64,
-    /// Resident at most, in MB.
+    /// Peak resident memory, in MB.
     peak: f64,
 }
 
-/// The same command some times.
+/// Runs the same `apply-config` command several times and records its duration and peak memory.
 pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (shop, _net) = (Workshop::new("bench-agents")?, Net::new()?);
     let names: Vec<_> = (1..=AGENTS).map(|n| format!("w{n}")).collect();
@@ -60,7 +61,7 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         let ended = serve(tls, count, &send);
         let _ = send.send(ended);
     });
-    begun.recv().context("the agents ended")??;
+    begun.recv().context("the simulated agents stopped")??;
 
     let mut costs = Vec::new();
     for time in 1..=TIMES {
@@ -69,10 +70,10 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         let seen = accepted.load(Ordering::Relaxed);
         ensure!(
             seen == AGENTS,
-            "{seen} of {AGENTS} agents were given a config"
+            "only {seen} of {AGENTS} agents received a config"
         );
         eprintln!(
-            "bench: {AGENTS} agents, time {time}: {:.2} s, {:.1} MB",
+            "bench: {AGENTS} agents, run {time}: {:.2} s, {:.1} MB",
             cost.seconds, cost.peak
         );
         costs.push(cost);
@@ -80,7 +81,7 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let column = |of: fn(&Cost) -> f64| costs.iter().map(of).collect::<Vec<_>>();
     let (seconds, peak) = (column(|cost| cost.seconds), column(|cost| cost.peak));
     table.spread("apply-config to 1000 simulated agents", "s", &seconds, 10.0);
-    table.spread("apply-config to 1000: resident at most", "MB", &peak, 200.0);
+    table.spread("apply-config to 1000: peak resident memory", "MB", &peak, 200.0);
     shop.done();
     Ok(())
 }
@@ -109,9 +110,9 @@ fn apply(
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
     let begun = Instant::now();
-    // nsenter becomes the command: its process is the one to look at.
+    // nsenter execs the command, so the child's PID is machinectl's.
     let mut child = command.spawn().context("start machinectl")?;
-    let mut errors = child.stderr.take().context("no errors")?;
+    let mut errors = child.stderr.take().context("machinectl's stderr is not piped")?;
     let errors = std::thread::spawn(move || {
         let mut text = String::new();
         let _ = errors.read_to_string(&mut text);
@@ -120,11 +121,12 @@ fn apply(
     let (code, peak) = watched(&mut child)?;
     let seconds = begun.elapsed().as_secs_f64();
     let errors = errors.join().unwrap_or_default();
-    ensure!(code == Some(0), "machinectl ended with {code:?}: {errors}");
+    ensure!(code == Some(0), "machinectl exited with {code:?}: {errors}");
     Ok(Cost { seconds, peak })
 }
 
-/// Its end, and the most that it had resident until shortly before.
+/// Waits for the child to exit. Returns its exit code and its peak resident memory in MB, as last
+/// sampled before the exit.
 fn watched(child: &mut Child) -> anyhow::Result<(Option<i32>, f64)> {
     let (path, mut peak) = (format!("/proc/{}/status", child.id()), 0.0);
     loop {
@@ -139,13 +141,13 @@ fn watched(child: &mut Child) -> anyhow::Result<(Option<i32>, f64)> {
     }
 }
 
-/// Each name's own certificate, from the document that is made for it.
+/// Builds a TLS config that serves each machine's own certificate, taken from its generated config.
 fn tls(documents: &Path, names: &[String]) -> anyhow::Result<ServerConfig> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let (mut resolver, mut roots) = (ResolvesServerCertUsingSni::new(), RootCertStore::empty());
     for name in names {
         let text = std::fs::read_to_string(documents.join(format!("{name}.yaml")))?;
-        let secrets = text.split("\n---\n").nth(1).context("no secrets")?;
+        let secrets = text.split("\n---\n").nth(1).context("the config has no secrets document")?;
         let secrets: Value = serde_saphyr::from_str(secrets)?;
         let pem = |at: &str| {
             let pem = secrets.pointer(at).and_then(Value::as_str);
@@ -171,7 +173,7 @@ fn tls(documents: &Path, names: &[String]) -> anyhow::Result<ServerConfig> {
     Ok(config)
 }
 
-/// All agents on one thread, which leaves a processor to the command.
+/// Serves all agents on one thread, which leaves a CPU free for machinectl.
 fn serve(
     tls: Arc<ServerConfig>,
     accepted: Arc<AtomicUsize>,
@@ -188,7 +190,7 @@ fn serve(
             let (acceptor, accepted) = (acceptor.clone(), Arc::clone(&accepted));
             tokio::spawn(async move {
                 if let Err(error) = answer(acceptor, stream, accepted).await {
-                    eprintln!("bench: an agent: {error:#}");
+                    eprintln!("bench: a simulated agent failed: {error:#}");
                 }
             });
         }
@@ -210,14 +212,14 @@ async fn answer(
         }
     });
     let connection = http2::Builder::new(TokioExecutor::new());
-    // How a client leaves is its own affair.
+    // It does not matter how the client closes the connection.
     let _ = connection
         .serve_connection(TokioIo::new(stream), service)
         .await;
     Ok(())
 }
 
-/// Accepts any config, whatever the call was.
+/// A simulated agent that treats every call as `ApplyConfig` and accepts the config.
 struct Agent(Arc<AtomicUsize>);
 
 impl tonic::server::UnaryService<ApplyConfigRequest> for Agent {

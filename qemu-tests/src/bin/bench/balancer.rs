@@ -1,5 +1,5 @@
-//! A request through a node's load balancer, against the same request to the API server itself, and through
-//! a forwarder that does no more than it has to.
+//! Compares request latency through a node's load balancer with direct requests to the API server
+//! and with requests through a minimal TCP forwarder.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Instant;
@@ -12,27 +12,29 @@ use crate::settings::Settings;
 use crate::table::Table;
 use crate::{forwarder, inside};
 
-/// Rounds, and requests of each kind and way in one: enough for a p99 that is not its two or three worst.
+/// The number of rounds. Each round sends enough requests of each kind over each route that the p99
+/// does not depend on the two or three slowest.
 const ROUNDS: usize = 10;
 const KEPT: usize = 3000;
 const NEW: usize = 1000;
 
-/// What is asked: no more than the API server's own work.
+/// A path that the API server serves without contacting any other component.
 const WHAT: &str = "/version";
 
 /// Where the load balancer listens on a node.
 const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
-/// Ways to the API server: through the load balancer, directly, through the bare forwarder.
+/// The number of routes to the API server: through the load balancer, direct, and through the
+/// minimal forwarder.
 const WAYS: usize = 3;
 
-/// One round's p99 of each way, in milliseconds.
+/// The p99 latency of each route in one round, in milliseconds.
 struct Round {
     kept: [f64; WAYS],
     new: [f64; WAYS],
 }
 
-/// All ways request by request in turn, from the node itself.
+/// Measures from the node itself, and alternates between the routes after each request.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let mut cluster = Cluster::sharing("bench-balancer", &settings.double, &["cp1"])?;
     cluster.power_on(&["cp1"])?;
@@ -71,14 +73,14 @@ async fn all(client: Client, direct: SocketAddr) -> anyhow::Result<Vec<Round>> {
     let bare = forwarder::start(direct)?;
     let ways = [LOCAL, direct, bare.at];
     let mut rounds = Vec::new();
-    // The first one warms everything up.
+    // The first round is a warm-up and is discarded.
     for round in 0..=ROUNDS {
         let found = Round {
             kept: kept(&client, ways).await?,
             new: new(&client, ways).await?,
         };
         eprintln!(
-            "bench: round {round}: p99 in ms, through, direct and through a bare forwarder: kept {:.3?}, new {:.3?}",
+            "bench: round {round}: p99 in ms (load balancer, direct, bare forwarder): kept connection {:.3?}, new connection {:.3?}",
             found.kept, found.new
         );
         if round > 0 {
@@ -117,7 +119,7 @@ async fn new(client: &Client, ways: [SocketAddr; WAYS]) -> anyhow::Result<[f64; 
     Ok(took.map(p99))
 }
 
-// Whoever comes second finds caches warm: each does, as often after the one as after the other.
+// Later requests benefit from warm caches, so each route follows each of the others equally often.
 fn order(turn: usize) -> [usize; WAYS] {
     let mut ways = [0, 1, 2];
     ways.rotate_left(turn % WAYS);
@@ -129,7 +131,7 @@ fn order(turn: usize) -> [usize; WAYS] {
 
 async fn get(line: &mut Line) -> anyhow::Result<()> {
     let (code, _) = line.get(WHAT).await?;
-    ensure!(code == 200, "answered {code}");
+    ensure!(code == 200, "unexpected HTTP status {code}");
     Ok(())
 }
 

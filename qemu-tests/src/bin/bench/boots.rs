@@ -1,4 +1,5 @@
-//! Kernel start to the machine API, against the same image without the agent.
+//! Compares the time from kernel start to the machine API with the boot time of the same image
+//! without the agent.
 
 use qemu_tests::{Machine, Server, Spec, Workshop};
 
@@ -6,8 +7,8 @@ use crate::guest::{WITHOUT_AGENT, unit};
 use crate::settings::Settings;
 use crate::table::Table;
 
-/// Tells the guest's own time since its kernel started, once `AFTER` is up. The
-/// same unit on both sides, so its own cost is too.
+/// A unit that prints the guest's uptime once the unit substituted for `AFTER` has started. Both
+/// sides use this unit, so its overhead is the same.
 const STAMP: &str = r#"[Unit]
 Description=Bench stamp
 DefaultDependencies=no
@@ -17,14 +18,15 @@ Type=oneshot
 ExecStart=/usr/bin/sh -c 'read -r up _ </proc/uptime; echo bench: up at $$up >/dev/console'
 "#;
 
-/// Boots both in turn; the best of each counts, because a busy host only adds.
+/// Boots each variant in turn. The fastest boot of each counts, because load on the host can only
+/// add time.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut ours, mut peer, mut own) = (Vec::new(), Vec::new(), Vec::new());
     for round in 1..=settings.boots {
         eprintln!("bench: boot {round} of {}", settings.boots);
         ours.push(boot(settings, "machined.service", "", None)?);
         peer.push(boot(settings, "multi-user.target", WITHOUT_AGENT, None)?);
-        // With a time of its own, as the others have.
+        // Use instruction-counted guest time, as the other variants do.
         let server = Server {
             own_time: true,
             ..Server::default()
@@ -40,14 +42,14 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         1.03,
     );
     table.compare(
-        "kernel start to maintenance API, by its own boot loader from NVMe | by a kernel from outside",
+        "kernel start to maintenance API, with boot loader from NVMe | with direct kernel boot",
         "s",
         &[best(&own)],
         &[best(&ours)],
         1.3,
     );
     table.note(format!(
-        "boots: {ours:.2?} against {peer:.2?}, by the boot loader {own:.2?}"
+        "boots: {ours:.2?} against {peer:.2?}, with the boot loader {own:.2?}"
     ));
     Ok(())
 }
@@ -74,9 +76,9 @@ fn boot(
     last_number(&line)
 }
 
-/// The number at the end of a line that a guest stamped.
+/// Parses the number at the end of a console line.
 pub fn last_number(line: &str) -> anyhow::Result<f64> {
     let word = line.split_whitespace().last().unwrap_or_default();
     word.parse()
-        .map_err(|e| anyhow::anyhow!("the guest's line {line:?} ends in no number: {e}"))
+        .map_err(|e| anyhow::anyhow!("the console line {line:?} does not end in a number: {e}"))
 }

@@ -1,5 +1,5 @@
-//! A client of the API server: TLS and as much of HTTP/1.1 as its answers need, so that what is
-//! measured is the way to the server and not the client.
+//! A minimal HTTP/1.1 client over TLS for the API server. It is small so that benchmarks measure
+//! the path to the server and not the client.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,15 +18,15 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Whom to believe, and as whom to ask.
+/// A TLS connector with the trusted CA and the client certificate, and the expected server name.
 #[derive(Clone)]
 pub struct Client(TlsConnector, &'static str);
 
-/// A connection.
+/// An open connection to a server.
 pub struct Line(TlsStream<TcpStream>);
 
 impl Client {
-    /// As a kubeconfig says.
+    /// Creates a client with the CA and credentials of a kubeconfig.
     pub fn of_kubeconfig(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path);
         let text = text.with_context(|| format!("read {}", path.display()))?;
@@ -45,7 +45,8 @@ impl Client {
         )
     }
 
-    /// From PEM: the authority, a certificate and its key. `name` is the server's.
+    /// Creates a client from a PEM-encoded CA, certificate chain and key. `name` is the expected
+    /// server name.
     pub fn new(name: &'static str, ca: &[u8], chain: &[u8], key: &[u8]) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca) {
@@ -57,12 +58,12 @@ impl Client {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain?, PrivateKeyDer::from_pem_slice(key)?)?;
-        // Each connection is a whole one.
+        // Every connection must perform a full handshake.
         config.resumption = Resumption::disabled();
         Ok(Self(TlsConnector::from(Arc::new(config)), name))
     }
 
-    /// Connects.
+    /// Opens a TLS connection.
     pub async fn connect(&self, to: SocketAddr) -> anyhow::Result<Line> {
         let stream = TcpStream::connect(to).await.context("connect")?;
         stream.set_nodelay(true)?;
@@ -71,24 +72,24 @@ impl Client {
         Ok(Line(stream))
     }
 
-    /// One question on a connection of its own; anything but 200 is none answered.
+    /// Sends one GET request on a new connection. Any status other than 200 is an error.
     pub async fn once(&self, to: SocketAddr, path: &str) -> anyhow::Result<()> {
         let mut line = self.connect(to).await?;
         let (code, _) = line.get(path).await?;
-        ensure!(code == 200, "answered {code}");
+        ensure!(code == 200, "unexpected HTTP status {code}");
         Ok(())
     }
 }
 
 impl Line {
-    /// A question, and the answer's code and body. The connection may be used again.
+    /// Sends a GET request and returns the status code and body. The connection can be reused.
     pub async fn get(&mut self, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let head =
             format!("GET {path} HTTP/1.1\r\nHost: kubernetes\r\nAccept: application/json\r\n\r\n");
         self.ask(head.as_bytes()).await
     }
 
-    /// The same with a body of JSON, or none, by another method.
+    /// Like [`Self::get`], but with any method and a JSON body, which may be empty.
     pub async fn send(
         &mut self,
         method: &str,
@@ -103,20 +104,21 @@ impl Line {
         self.ask(head.as_bytes()).await
     }
 
-    /// An answer without an end, event by event, for as long as the caller wants.
+    /// Streams a response such as a watch, and passes each line to the callback until the callback
+    /// returns `false`.
     pub async fn follow(
         &mut self,
         path: &str,
         mut more: impl FnMut(&[u8]) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
-        // So old a client gets no chunks, whose sizes would stand within events.
+        // HTTP/1.0 avoids chunked encoding, which would put chunk sizes inside the events.
         let head = format!("GET {path} HTTP/1.0\r\nHost: kubernetes\r\n\r\n");
         self.0.write_all(head.as_bytes()).await.context("write")?;
         self.0.flush().await.context("write")?;
         let mut bytes = Vec::with_capacity(65_536);
         loop {
             self.more(&mut bytes).await?;
-            // An event is a line, and so is each field of the answer's head.
+            // Each event is one line, and so is each response header.
             while let Some(end) = bytes.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = bytes.drain(..=end).collect();
                 if !more(&line)? {
@@ -139,7 +141,7 @@ impl Line {
         let mut body = bytes.split_off(end + 4);
         let head = String::from_utf8_lossy(&bytes).to_ascii_lowercase();
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-        let code: u16 = code.context("no HTTP")?;
+        let code: u16 = code.context("the response has no HTTP status code")?;
         let field = |name: &str| {
             let mut lines = head.lines().filter_map(|line| line.split_once(':'));
             lines
@@ -152,7 +154,7 @@ impl Line {
                 self.more(&mut body).await?;
             }
         } else {
-            // In chunks, of which the last one is empty.
+            // The body is chunked and ends with an empty chunk.
             while !body.ends_with(b"\r\n0\r\n\r\n") && body != b"0\r\n\r\n" {
                 self.more(&mut body).await?;
             }
@@ -163,20 +165,20 @@ impl Line {
 
     async fn more(&mut self, bytes: &mut Vec<u8>) -> anyhow::Result<()> {
         let read = self.0.read_buf(bytes).await.context("read")?;
-        ensure!(read > 0, "the connection ended");
+        ensure!(read > 0, "the server closed the connection");
         Ok(())
     }
 }
 
-/// A body without the sizes of its chunks.
+/// Decodes a body in chunked transfer encoding.
 fn joined(mut chunks: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut body = Vec::with_capacity(chunks.len());
     loop {
         let end = chunks.windows(2).position(|two| two == b"\r\n");
-        let end = end.context("a chunk without a size")?;
+        let end = end.context("a chunk has no size")?;
         let size = usize::from_str_radix(std::str::from_utf8(&chunks[..end])?, 16)?;
         let chunk = chunks.get(end + 2..end + 2 + size);
-        body.extend(chunk.context("a chunk that is cut off")?);
+        body.extend(chunk.context("a chunk is truncated")?);
         if size == 0 {
             return Ok(body);
         }

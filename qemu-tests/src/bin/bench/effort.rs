@@ -1,29 +1,29 @@
-//! How long something takes, and what this host's processors do meanwhile: where they have no time left,
-//! seconds say how much work there is and not how much of it goes on at once.
+//! Measures elapsed time together with the host's CPU usage. When the CPUs are saturated, elapsed
+//! time reflects the total amount of work, not how much of it runs in parallel.
 
 use std::time::Instant;
 
 use anyhow::Context;
 
-/// From when it began.
+/// A measurement in progress.
 pub struct Begun {
     at: Instant,
     spent: [f64; 2],
 }
 
-/// What it took.
+/// The elapsed time and CPU usage of a finished measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Effort {
-    /// On the clock.
+    /// Wall-clock time.
     pub seconds: f64,
-    /// Of processors, all that anybody used on this host.
+    /// CPU seconds used by all processes on this host.
     pub processor: f64,
-    /// The share of all processors that this is.
+    /// The fraction of the host's total CPU capacity that was used.
     pub busy: f64,
 }
 
 impl Begun {
-    /// Now.
+    /// Starts a measurement.
     pub fn now() -> anyhow::Result<Self> {
         Ok(Self {
             at: Instant::now(),
@@ -31,12 +31,12 @@ impl Begun {
         })
     }
 
-    /// Until now.
+    /// Returns the time and CPU usage since the start.
     pub fn until_now(&self) -> anyhow::Result<Effort> {
         let seconds = self.at.elapsed().as_secs_f64();
         let [used, all] = spent()?;
         let busy = (used - self.spent[0]) / (all - self.spent[1]);
-        #[expect(clippy::cast_precision_loss, reason = "they are few")]
+        #[expect(clippy::cast_precision_loss, reason = "the CPU count is small")]
         let processors = std::thread::available_parallelism()?.get() as f64;
         Ok(Effort {
             seconds,
@@ -46,13 +46,14 @@ impl Begun {
     }
 }
 
-/// Ticks that all processors were used since this host started, and those that there were.
+/// Returns the busy ticks and the total ticks of all CPUs since the host booted.
 fn spent() -> anyhow::Result<[f64; 2]> {
     let text = std::fs::read_to_string("/proc/stat").context("read /proc/stat")?;
-    read(&text).context("no processors in /proc/stat")
+    read(&text).context("cannot parse the CPU line of /proc/stat")
 }
 
-// user, nice, system, idle, iowait, irq, softirq, steal; guests are counted as users (proc_stat(5)).
+// The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included
+// in user time (proc_stat(5)).
 fn read(text: &str) -> Option<[f64; 2]> {
     let line = text.lines().next()?.strip_prefix("cpu ")?;
     let each: Option<Vec<f64>> = line

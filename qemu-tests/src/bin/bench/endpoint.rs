@@ -1,5 +1,6 @@
-//! The API's endpoint when what holds it fails: our virtual IP, against what kubeadm's guide says.
-//! Both stand before the same three API servers and suffer in turn.
+//! Benchmarks failover of the Kubernetes API endpoint: machined's virtual IP against the keepalived
+//! and haproxy setup from kubeadm's HA guide. Both front the same three API servers, and faults are
+//! injected into each in turn.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::table::Table;
 
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
-/// Between the end of one fault and the next: the checks of both have found all servers.
+/// The pause between faults, long enough for the health checks of both setups to find all API
+/// servers again.
 const CALM: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,13 +38,13 @@ const FAULTS: [(Fault, &str); 4] = [
     (Fault::PowerCut, "the holder's power is cut"),
     (Fault::Killed, "the holder's API server is killed"),
     (Fault::Frozen, "the holder's API server hangs"),
-    (Fault::Reboot, "the holder reboots by order"),
+    (Fault::Reboot, "the holder reboots on request"),
 ];
 
-/// Each fault so many times on each side.
+/// Injects each fault into each setup the configured number of times.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let mut cluster = Cluster::sharing("bench-endpoint", &settings.double, &ALL)?;
-    // Machines of ours let in nothing that they have no use for.
+    // The machines' firewall blocks every port that machined does not need.
     cluster.admit("guide", guide::PORT)?;
     cluster.power_on(&ALL)?;
     cluster.enrol(&ALL)?;
@@ -61,10 +63,10 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
                         let whose = if side == Side::Ours {
                             "ours"
                         } else {
-                            "the guide's"
+                            "kubeadm HA guide"
                         };
                         eprintln!(
-                            "bench: round {round}: {name}: {whose}: {:.2} s without an answer, {} of {} failed",
+                            "bench: round {round}: {name}: {whose}: {:.2} s without a response, {} of {} requests failed",
                             seen.gap, seen.failed, seen.asked
                         );
                         found[place][column].push(seen);
@@ -102,12 +104,13 @@ fn rows(found: &[[Vec<Seen>; 2]; 4], table: &mut Table) {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a few thousand")]
+#[expect(clippy::cast_precision_loss, reason = "the count is at most a few thousand")]
 fn failed(seen: &Seen) -> f64 {
     seen.failed as f64
 }
 
-/// One fault of whoever holds a side's address, and the machine healed again.
+/// Injects a fault into the machine that holds the setup's address, measures the effect, and
+/// restores the machine.
 fn suffer(
     cluster: &mut Cluster,
     client: &Client,
@@ -117,7 +120,8 @@ fn suffer(
     let holder = calm(cluster, side)?;
     let (address, port) = at(side);
     let to = SocketAddr::new(address.parse()?, port);
-    // In a reboot nobody hurries; else a question is lost after a second.
+    // Requests time out after one second, except during a planned reboot, when they may take
+    // longer.
     let patience = match fault {
         Fault::Reboot => 5,
         _ => 1,
@@ -167,7 +171,8 @@ fn at(side: Side) -> (&'static str, u16) {
     }
 }
 
-/// All is well again; says who holds the side's address.
+/// Waits until the cluster is healthy again, and returns the machine that holds the setup's
+/// address.
 fn calm(cluster: &mut Cluster, side: Side) -> anyhow::Result<String> {
     cluster.until_together(&ALL, 300)?;
     for name in ALL {

@@ -1,5 +1,6 @@
-//! The least that anything before an API server can cost which is a process of its own: a second connection, and
-//! bytes that are copied from one to the other. It checks nobody and chooses nobody.
+//! A minimal TCP forwarder that shows the lowest possible overhead of a user-space proxy in front
+//! of an API server. It opens a second connection and copies bytes, without health checks or
+//! backend selection.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -7,14 +8,14 @@ use anyhow::Context;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-/// Serves until it is dropped.
+/// A running forwarder, which stops when it is dropped.
 pub struct Forwarder {
-    /// Where it listens.
+    /// The listening address.
     pub at: SocketAddr,
     _stop: oneshot::Sender<()>,
 }
 
-/// Starts one on a thread of its own, in the network of the thread that calls.
+/// Starts a forwarder on a new thread, in the calling thread's network namespace.
 pub fn start(to: SocketAddr) -> anyhow::Result<Forwarder> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     let listener = listener.context("bind the bare forwarder")?;
@@ -26,7 +27,7 @@ pub fn start(to: SocketAddr) -> anyhow::Result<Forwarder> {
     std::thread::spawn(move || {
         runtime.block_on(async {
             tokio::select! {
-                ended = serve(listener, to) => eprintln!("bench: the bare forwarder ended: {ended:?}"),
+                ended = serve(listener, to) => eprintln!("bench: the bare forwarder stopped: {ended:?}"),
                 _ = stopped => {}
             }
         });

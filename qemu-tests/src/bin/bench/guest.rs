@@ -1,4 +1,5 @@
-//! What both guests share: units from outside, and the moment a node is Ready.
+//! Helpers for both the machined guest and the kubeadm guest: injecting systemd units, and
+//! detecting when the node is Ready.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -11,18 +12,19 @@ use qemu_tests::{Deadline, Machine};
 
 use crate::vitals;
 
-/// Between two looks at what a machine says of its time.
+/// How often the guest's reported uptime is read.
 const CADENCE: Duration = Duration::from_millis(200);
 
-/// A unit that a machine is given by credential, started because `append` wants it.
+/// A systemd unit that is passed to a machine as a credential and started by the kernel argument in
+/// `append`.
 pub struct Unit {
-    /// The credential: name and content.
+    /// The credential's name and content.
     pub credential: (String, Vec<u8>),
-    /// The kernel argument.
+    /// The kernel argument that starts the unit.
     pub append: String,
 }
 
-/// A unit of this name and text.
+/// Creates a unit with the given name and unit file content.
 pub fn unit(name: &str, text: &str) -> Unit {
     Unit {
         credential: (
@@ -33,12 +35,12 @@ pub fn unit(name: &str, text: &str) -> Unit {
     }
 }
 
-/// Keeps the agent from starting.
+/// A kernel argument that keeps the agent from starting.
 pub const WITHOUT_AGENT: &str = "systemd.mask=machined.service";
 
-/// Waits until the node says that it is Ready, by a watch as `kubectl wait` keeps one. Until an API server lets one begin
-/// it is asked for once in a second of the machine's own: what a question costs the machine does not depend on how busy
-/// this host is.
+/// Watches the node until it is Ready, as `kubectl wait` does. Until the API server accepts the
+/// watch, it is retried once per second of guest time, so the load on the guest does not depend on
+/// how busy the host is.
 pub fn node_ready(machine: &Machine, kubeconfig: &Path, log: &Path) -> anyhow::Result<()> {
     let deadline = Deadline::new(600, "node cp1 to be Ready");
     let mut told = Instant::now();
@@ -58,13 +60,14 @@ pub fn node_ready(machine: &Machine, kubeconfig: &Path, log: &Path) -> anyhow::R
     }
 }
 
-/// One watch, until the node is Ready or the watch ends: why it did.
+/// Runs one watch until the node is Ready. If the watch ends first, the inner error gives the
+/// reason.
 fn watched(
     machine: &Machine,
     kubeconfig: &Path,
     deadline: &Deadline,
 ) -> anyhow::Result<Result<(), String>> {
-    // The raw objects: anything else makes kubectl ask for all API groups first.
+    // Use `--raw`, because otherwise kubectl first runs API discovery.
     let path = "/api/v1/nodes?watch=true&fieldSelector=metadata.name%3Dcp1&timeoutSeconds=600";
     let mut kubectl = Command::new("kubectl")
         .args(["--server", &machine.kube, "get", "--raw", path])
@@ -74,7 +77,7 @@ fn watched(
         .stderr(Stdio::piped())
         .spawn()
         .context("start kubectl")?;
-    let said = kubectl.stdout.take().context("kubectl has no output")?;
+    let said = kubectl.stdout.take().context("kubectl's stdout is not piped")?;
     let (send, lines) = mpsc::channel();
     std::thread::spawn(move || {
         let lines = BufReader::new(said).lines().map_while(Result::ok);
@@ -104,7 +107,7 @@ fn watched(
     }
 }
 
-// The API server writes the condition.s type first and its status next.
+// The API server serializes a condition's status directly after its type.
 fn is_ready(node: &str) -> bool {
     let compact: String = node.split_whitespace().collect();
     let conditions = compact.split(r#""type":"Ready","status":""#).nth(1);

@@ -1,22 +1,24 @@
-//! The peer of the endpoint: keepalived and haproxy on each control plane with the settings of
-//! kubeadm's guide to high availability (kubernetes/kubeadm, docs/ha-considerations.md), beside ours
-//! and before the same API servers.
+//! The baseline for the endpoint benchmark: keepalived and haproxy on each control plane,
+//! configured as in kubeadm's high availability guide (kubernetes/kubeadm,
+//! docs/ha-considerations.md). They run alongside machined's virtual IP, in front of the same API
+//! servers.
 //!
-//! Where versions of the guide differ, the settings that notice more are taken: `/healthz` over TLS
-//! rather than a hello, and a script that fails when the answer is not 200.
+//! If versions of the guide differ, this uses the settings that detect more failures: `/healthz`
+//! over TLS rather than a TLS hello, and a script that fails on any status other than 200.
 
 use std::os::unix::fs::PermissionsExt;
 
 use qemu_tests::netns::Cluster;
 use qemu_tests::put;
 
-/// The guide's address, and the port on which its haproxy serves the API.
+/// The baseline's virtual IP. Its haproxy serves the Kubernetes API on [`PORT`].
 pub const ADDRESS: &str = "192.0.2.101";
 pub const PORT: u16 = 8443;
 
 const FOLDER: &str = "/etc/guide";
 
-/// Starts both on a machine that is on. The first of `all` is the guide's master.
+/// Starts keepalived and haproxy on a running machine. The first machine in `all` is the VRRP
+/// master.
 pub fn start(cluster: &mut Cluster, name: &str, all: &[&str]) -> anyhow::Result<()> {
     let mut servers = String::new();
     for server in all {

@@ -1,4 +1,5 @@
-//! What is measured on this host: secrets and configs, and sizes.
+//! Benchmarks that run directly on the host: generating secrets and configs, and the sizes of the
+//! binaries and the image.
 
 use std::path::Path;
 use std::time::Instant;
@@ -9,10 +10,11 @@ use qemu_tests::{Workshop, run};
 use crate::settings::Settings;
 use crate::table::Table;
 
-/// Odd, so that the median is one of them.
+/// The number of runs. It is odd so that the median is a measured value.
 const TIMES: usize = 5;
 
-/// A cluster's secrets and the configs of a hundred nodes, against one node's certificates by kubeadm.
+/// Compares generating a cluster's secrets and 100 node configs with kubeadm generating one node's
+/// certificates.
 pub fn secrets(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let shop = Workshop::new("bench-secrets")?;
     let workers: Vec<_> = (1..=97).map(|n| format!("w{n}")).collect();
@@ -40,11 +42,11 @@ pub fn secrets(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
             + timed(&settings.machinectl, &make_configs)?;
         ours.push(both);
         let written = std::fs::read_dir(&configs)?.count();
-        ensure!(written >= 100, "{written} files for 100 nodes in {configs}");
+        ensure!(written >= 100, "expected configs for 100 nodes in {configs}, but found {written} files");
 
         let kubeadm = settings.kubernetes.join("kubeadm");
         let mut certs = vec!["init", "phase", "certs", "all", "--cert-dir", &pki];
-        // Without it kubeadm would ask the network for the newest.
+        // Without an explicit version, kubeadm would look up the latest one online.
         let version = std::env::var("KUBERNETES_VERSION")?;
         certs.extend(["--kubernetes-version", &version]);
         certs.extend(["--apiserver-advertise-address", "10.0.0.1"]);
@@ -70,14 +72,14 @@ fn timed(program: &Path, args: &[&str]) -> anyhow::Result<f64> {
     Ok(took)
 }
 
-/// The binaries as released.
+/// Records the sizes of the release binaries.
 pub fn binaries(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     for (name, path) in [
         ("machined", &settings.machined),
         ("machinectl", &settings.machinectl),
     ] {
         let size =
-            std::fs::metadata(path).with_context(|| format!("look at {}", path.display()))?;
+            std::fs::metadata(path).with_context(|| format!("read the size of {}", path.display()))?;
         table.bound(
             &format!("{name}: size, stripped"),
             "MB",
@@ -88,11 +90,11 @@ pub fn binaries(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The image, packed.
+/// Records the compressed size of the image.
 pub fn image(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let script = settings.scripts.join("size.sh");
     let folder = settings.image_folder()?.display().to_string();
-    eprintln!("bench: packing the image with zstd -19: some minutes");
+    eprintln!("bench: compressing the image with zstd -19, which takes several minutes");
     let ran = run(&script, &[&folder], &[], 900)?;
     ensure!(
         ran.code == 0,
@@ -110,7 +112,7 @@ pub fn image(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     );
     let parts: Vec<_> = lines.collect();
     table.note(format!(
-        "biggest parts of /usr, unpacked, MB: {}",
+        "largest parts of /usr, uncompressed, in MB: {}",
         parts.join(", ")
     ));
     Ok(())

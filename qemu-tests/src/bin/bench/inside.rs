@@ -1,8 +1,9 @@
-//! Work on a thread of its own, because a thread is in one network.
+//! Runs async work in another network namespace. This needs a separate thread, because a thread
+//! belongs to one network namespace.
 
 use anyhow::Context;
 
-/// Does the work where `enter` leads.
+/// Runs `work` on a new thread, after `enter` has moved that thread into a network namespace.
 pub fn run<T: Send, W: Future<Output = anyhow::Result<T>>>(
     enter: impl FnOnce() -> anyhow::Result<()> + Send,
     work: impl FnOnce() -> W + Send,

@@ -1,4 +1,5 @@
-//! From configs to a cluster: three control planes at once, against one, and against kubeadm.
+//! Benchmarks forming a cluster from configs: three control planes at once, compared with one
+//! control plane and with kubeadm.
 
 use qemu_tests::netns::Cluster;
 
@@ -9,7 +10,7 @@ use crate::table::Table;
 
 pub const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
-/// Each in turn, as often as is asked.
+/// Runs each variant in turn for the configured number of rounds.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut one, mut three, mut peer) = (Vec::new(), Vec::new(), Vec::new());
     for round in 1..=settings.rounds {
@@ -21,18 +22,18 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let [one, three, peer] = [one, three, peer].map(Column::of);
     let figure = "three control planes at once: 3 voters and 3 Ready | one";
     table.compare(figure, "s", &three.seconds, &one.seconds, 1.5);
-    let figure = "the same: processor time of this host";
+    let figure = "the same: host CPU time";
     table.beside(figure, "s", &three.processor, &one.processor);
-    let figure = "the same: share of this host's processors in use";
+    let figure = "the same: host CPU utilization";
     table.beside(figure, "", &three.busy, &one.busy);
     let figure = "three control planes at once | kubeadm init and two joins, 3 Ready";
     table.compare(figure, "s", &three.seconds, &peer.seconds, 0.4);
-    let figure = "the same: processor time of this host";
+    let figure = "the same: host CPU time";
     table.beside(figure, "s", &three.processor, &peer.processor);
     Ok(())
 }
 
-/// Efforts, figure by figure.
+/// The measurements of all rounds, grouped by metric.
 struct Column {
     seconds: Vec<f64>,
     processor: Vec<f64>,
@@ -50,7 +51,8 @@ impl Column {
     }
 }
 
-/// From before the configs are sent until all have a vote and are Ready.
+/// Measures from just before the configs are sent until all machines are etcd voters and Ready
+/// nodes.
 fn ours(settings: &Settings, names: &[&str]) -> anyhow::Result<Effort> {
     let mut cluster = Cluster::new("bench-join", &settings.double, names)?;
     cluster.power_on(names)?;

@@ -1,6 +1,7 @@
-//! The peer of joining: real kubeadm makes a cluster of three on machines of the same kind, one after
-//! the other as its guide says. The same double runs its static pods; the kubelet that asks for a node's
-//! certificate is a real one, which has no container runtime and is ended when it has it.
+//! The baseline for the join benchmark: real kubeadm builds a three-node cluster on the same kind
+//! of machines, one node at a time as its guide describes. `node-double` runs the static pods. A
+//! real kubelet, without a container runtime, requests each node's certificate and is stopped once
+//! it has the certificate.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
@@ -19,8 +20,9 @@ const TOKEN: &str = "abcdef.0123456789abcdef";
 const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 const RUNTIME: &str = "/run/containerd/containerd.sock";
 
-/// What kubeadm asks of systemd, and what a kubelet does beyond running pods: it gets itself a certificate,
-/// and writes the pod that kubeadm reads etcd's address from.
+/// A mock `systemctl` for kubeadm. It also does what a kubelet does besides running pods: it
+/// obtains a client certificate, and creates the mirror pod from which kubeadm reads etcd's
+/// address.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 case "$1 $2" in "start kubelet" | "restart kubelet") ;; *) exit 0 ;; esac
 (
@@ -45,20 +47,21 @@ exec busctl --quiet --address=unix:path=/run/dbus/system_bus_socket call org.fre
     /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager StartUnit ss kubelet.service replace
 "#;
 
-/// All images are there.
+/// A mock `crictl` that reports every image as present.
 const CRICTL: &str = "#!/bin/sh\nexit 0\n";
 
-/// From the start of `kubeadm init` until the last join has ended and all are Ready.
+/// Measures from the start of `kubeadm init` until the last join has finished and all nodes are
+/// Ready.
 pub fn round(settings: &Settings) -> anyhow::Result<Effort> {
     let (bare, took) = cluster(settings)?;
     bare.done();
     Ok(took)
 }
 
-/// The same, and the machines as they are then.
+/// Like [`round`], but also returns the running machines.
 pub fn cluster(settings: &Settings) -> anyhow::Result<(Bare, Effort)> {
     let bare = Bare::new("bench-kubeadm", &settings.double, &ALL)?;
-    // For these the kubelets wait while they ask for certificates.
+    // Keep the runtime sockets open: the kubelets block on them while they request certificates.
     let mut runtimes = Vec::new();
     for node in &bare.nodes {
         runtimes.push(prepare(node)?);
@@ -83,7 +86,7 @@ pub fn cluster(settings: &Settings) -> anyhow::Result<(Bare, Effort)> {
         );
         let took = begun.until_now()?.seconds;
         eprintln!(
-            "bench: kubeadm is done with {} after {took:.1} s",
+            "bench: kubeadm finished on {} after {took:.1} s",
             node.name
         );
     }
@@ -107,7 +110,7 @@ fn prepare(node: &Node) -> anyhow::Result<UnixListener> {
     let first = node.name == ALL[0];
     put(&stand_in.join("kubeadm.yaml"), &config(node, first))?;
     put(&stand_in.join("etcd.yaml"), &mirror(node))?;
-    // The pod network, which ours brings inside its time.
+    // Provide a CNI config up front. machined installs its own during the measured time.
     put(&folder("/etc/cni/net.d")?.join("10-bench.conflist"), "{}\n")?;
     folder("/run/containerd")?;
     Ok(UnixListener::bind(node.path(RUNTIME)?)?)
@@ -123,7 +126,7 @@ fn config(node: &Node, first: bool) -> String {
 "
     );
     if first {
-        // programs.sh says it, as it does which folder they are in.
+        // programs.sh sets this variable, along with the directory of the binaries.
         let version = std::env::var("KUBERNETES_VERSION").unwrap_or_default();
         return format!(
             "apiVersion: kubeadm.k8s.io/v1beta4

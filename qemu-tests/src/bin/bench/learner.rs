@@ -1,5 +1,6 @@
-//! How long a learner that has caught up waits for its vote. etcd calls it caught up when nine tenths of
-//! the leader's log are there, and refuses to promote it before.
+//! Measures how long an etcd learner that has caught up waits to be promoted to a voter. etcd
+//! considers a learner caught up when it has 90% of the leader's log, and refuses to promote it
+//! earlier.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,11 +18,11 @@ use crate::table::Table;
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 const PKI: &str = "/etc/kubernetes/pki/etcd";
 
-/// Between two questions.
+/// The pause between status requests.
 const AGAIN: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Two machines join one after the other, in each round.
+/// In each round, two machines join the cluster one after the other.
 pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let mut waited = Vec::new();
     for round in 1..=settings.rounds {
@@ -36,7 +37,7 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
             let learner = member(&mut cluster, name)?;
             cluster.enrol(&[name])?;
             let took = inside::run(Net::sit, || watch(&client, leader, learner))?;
-            eprintln!("bench: round {round}: {name} had its vote {took:.2} s after it caught up");
+            eprintln!("bench: round {round}: {name} became a voter {took:.2} s after it caught up");
             waited.push(took);
             cluster.until_together(&ALL[..=joined], 180)?;
         }
@@ -44,12 +45,12 @@ pub fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     }
     let worst = waited.iter().copied().fold(f64::NAN, f64::max);
     table.bound(
-        "learner that caught up to voter: the longest",
+        "caught-up learner to voter: maximum",
         "s",
         worst,
         2.0,
     );
-    table.note(format!("learner to voter: each: {waited:.2?}"));
+    table.note(format!("learner to voter: each run: {waited:.2?}"));
     Ok(())
 }
 
@@ -71,7 +72,8 @@ fn client(cluster: &mut Cluster) -> anyhow::Result<Client> {
     )
 }
 
-/// Seconds from the first answer that shows it caught up to the first that shows its vote.
+/// Returns the seconds between the first status that shows the learner caught up and the first that
+/// shows it as a voter.
 async fn watch(client: &Client, leader: SocketAddr, learner: SocketAddr) -> anyhow::Result<f64> {
     let deadline = Deadline::new(180, "a learner to become a voter");
     let (mut to_leader, mut to_learner) = (None, None);
@@ -79,7 +81,7 @@ async fn watch(client: &Client, leader: SocketAddr, learner: SocketAddr) -> anyh
     loop {
         deadline.left()?;
         tokio::time::sleep(AGAIN).await;
-        // Before its etcd runs nobody answers.
+        // The learner does not respond until its etcd has started.
         let Some(own) = status(client, learner, &mut to_learner).await else {
             continue;
         };
@@ -92,7 +94,7 @@ async fn watch(client: &Client, leader: SocketAddr, learner: SocketAddr) -> anyh
             }
         }
         if !own.learner {
-            let since = caught_up.context("it had a vote before it had the log")?;
+            let since = caught_up.context("the learner was promoted before it had caught up")?;
             return Ok(since.elapsed().as_secs_f64());
         }
     }
@@ -120,13 +122,13 @@ async fn ask(client: &Client, at: SocketAddr, line: &mut Option<Line>) -> anyhow
         None => line.insert(client.connect(at).await?),
     };
     let (code, body) = line.send("POST", "/v3/maintenance/status", "{}").await?;
-    ensure!(code == 200, "answered {code}");
+    ensure!(code == 200, "unexpected HTTP status {code}");
     let value: Value = serde_json::from_slice(&body)?;
     let index = value["raftIndex"]
         .as_str()
         .and_then(|text| text.parse().ok());
     Ok(Status {
-        index: index.context("no index")?,
+        index: index.context("the status has no raftIndex")?,
         learner: value["isLearner"] == Value::Bool(true),
     })
 }

@@ -1,5 +1,6 @@
-//! A load that does not wait: a question each 50 ms, on a connection of its own, whatever became of
-//! those before. So the time without an answer is the server's and not the client's patience.
+//! An open-loop load generator. It sends a request every 50 ms on a new connection, regardless of
+//! earlier requests, so a gap between responses reflects the server's outage and not the client's
+//! timeout.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,30 +15,30 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 
-/// Between two questions.
+/// The time between requests.
 const EACH: Duration = Duration::from_millis(50);
 
-/// What is asked: it reaches etcd.
+/// A path that makes the API server read from etcd.
 const WHAT: &str = "/api/v1/namespaces/default";
 
-/// Someone who asks, from where the operator is.
+/// A running load generator in the operator's network namespace.
 pub struct Load {
     over: Arc<AtomicBool>,
     thread: JoinHandle<anyhow::Result<Seen>>,
 }
 
-/// What became of the questions.
+/// The outcome of all requests.
 pub struct Seen {
-    /// How many there were.
+    /// The number of requests sent.
     pub asked: usize,
-    /// How many had no good answer in time.
+    /// The number of requests that failed or timed out.
     pub failed: usize,
-    /// The longest time without an answer, in seconds.
+    /// The longest time without a successful response, in seconds.
     pub gap: f64,
 }
 
 impl Load {
-    /// Begins to ask; each question waits for so long.
+    /// Starts sending requests, each with the given timeout.
     pub fn begin(client: &Client, to: SocketAddr, patience: Duration) -> Self {
         let over = Arc::<AtomicBool>::default();
         let (told, client) = (Arc::clone(&over), client.clone());
@@ -50,10 +51,10 @@ impl Load {
         Self { over, thread }
     }
 
-    /// Ends it.
+    /// Stops sending requests and returns the statistics.
     pub fn end(self) -> anyhow::Result<Seen> {
         self.over.store(true, Ordering::Relaxed);
-        self.thread.join().ok().context("the load panicked")?
+        self.thread.join().ok().context("the load generator panicked")?
     }
 }
 
@@ -68,14 +69,14 @@ async fn ask(client: Client, to: SocketAddr, patience: Duration, over: &AtomicBo
         let client = client.clone();
         running.spawn(async move {
             let asked = tokio::time::timeout(patience, client.once(to, WHAT)).await;
-            let outcome = asked.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer in time")));
+            let outcome = asked.unwrap_or_else(|_| Err(anyhow::anyhow!("the request timed out")));
             (Instant::now(), outcome)
         });
         while let Some(ended) = running.try_join_next() {
             count(ended.ok(), &mut answers, &mut whys);
         }
     }
-    // What is asked last is answered after the end: it is no gap.
+    // The last requests complete after the end, and that time must not count as a gap.
     let end = Instant::now();
     while let Some(ended) = running.join_next().await {
         count(ended.ok(), &mut answers, &mut whys);
@@ -83,12 +84,12 @@ async fn ask(client: Client, to: SocketAddr, patience: Duration, over: &AtomicBo
     let gap = longest_gap(answers, end).as_secs_f64();
     let failed = whys.values().sum();
     for (why, times) in &whys {
-        eprintln!("bench: {times} times {why}");
+        eprintln!("bench: {times} requests failed with: {why}");
     }
     Seen { asked, failed, gap }
 }
 
-/// The longest time between two answers, or between the last one and the end.
+/// Returns the longest time between two responses, or between the last response and `end`.
 fn longest_gap(mut answers: Vec<Instant>, end: Instant) -> Duration {
     answers.retain(|at| *at <= end);
     answers.push(end);
@@ -117,7 +118,7 @@ mod tests {
     fn a_gap_is_between_answers_whoever_asked_first() {
         let begun = Instant::now();
         let at = |millis| begun + Duration::from_millis(millis);
-        // A question from before the gap may be answered after one from behind it.
+        // A request sent before the gap may complete after one that was sent later.
         let answers = vec![begun, at(100), at(900), at(950), at(400), at(5000)];
         assert_eq!(longest_gap(answers, at(1000)), Duration::from_millis(500));
         assert_eq!(

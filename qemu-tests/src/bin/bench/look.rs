@@ -1,5 +1,5 @@
-//! What one look of the agent costs with few nodes in the cluster and with many. All but one of the nodes
-//! are objects that no machine is behind, as big as real ones.
+//! Measures the CPU time of one reconcile pass of the agent in a small and a large cluster. All
+//! nodes but one are fake Node objects of realistic size.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,28 +14,29 @@ use crate::inside;
 use crate::settings::Settings;
 use crate::table::Table;
 
-/// Nodes in the cluster.
+/// The number of nodes in the small cluster.
 const FEW: usize = 3;
 const MANY: usize = 300;
 
 const TIMES: usize = 3;
 
-/// How often the agent is woken in one measurement, and how long each look may take.
+/// How many times the agent is woken in one measurement.
 const WAKES: usize = 100;
+/// The time allowed for each reconcile pass.
 const BETWEEN: Duration = Duration::from_millis(250);
 
-/// The controllers have said all they have to say about new nodes once none has changed for so long, longer
-/// than nodes may be silent before they are called unreachable (40 s). At twenty requests a second, which is
-/// what the controller manager allows itself, what it says of three hundred takes it half a minute and more;
-/// an agent that hears of each would do more than look.
+/// The controllers are considered done with new nodes once no node has changed for this long. It
+/// exceeds the 40 s after which a node without heartbeats is marked unreachable. At its limit of 20
+/// requests per second, the controller manager needs over half a minute to update 300 nodes, and an
+/// agent that is notified of each update would do extra work that distorts the measurement.
 const CALM: Duration = Duration::from_secs(50);
 
 const NODES: &str = "/api/v1/nodes";
 
-/// Those of them that no machine is behind.
+/// The label selector for the fake nodes.
 const OURS: &str = "labelSelector=bench%3Dlook";
 
-/// Few and many in turn.
+/// Measures the small and the large cluster alternately.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let mut cluster = Cluster::new("bench-look", &settings.double, &["cp1"])?;
     cluster.power_on(&["cp1"])?;
@@ -52,13 +53,13 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
                 calm(&client, api).await
             })?;
             let cost = cost(&mut cluster)?;
-            eprintln!("bench: time {time}: a look with {count} nodes: {cost:.2} ms of processor");
+            eprintln!("bench: run {time}: a reconcile pass with {count} nodes took {cost:.2} ms of CPU time");
             found[column].push(cost);
         }
     }
     let [few, many] = found;
     table.compare(
-        "processor time of a look with 300 nodes | with 3",
+        "CPU time of a reconcile pass with 300 nodes | with 3",
         "ms",
         &many,
         &few,
@@ -68,7 +69,7 @@ pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Leaves as many nodes in the cluster.
+/// Replaces the fake nodes so that the cluster has `count` nodes.
 async fn fill(client: &Client, api: SocketAddr, count: usize) -> anyhow::Result<()> {
     let mut line = client.connect(api).await?;
     let ours = format!("{NODES}?{OURS}");
@@ -82,9 +83,9 @@ async fn fill(client: &Client, api: SocketAddr, count: usize) -> anyhow::Result<
     Ok(())
 }
 
-/// Waits until no node changes any more.
+/// Waits until the fake nodes stop changing.
 async fn calm(client: &Client, api: SocketAddr) -> anyhow::Result<()> {
-    let deadline = Deadline::new(400, "the controllers to be done with the nodes");
+    let deadline = Deadline::new(400, "the controllers to stop updating the nodes");
     let mut line = client.connect(api).await?;
     let (mut last, mut since) = (Vec::new(), Instant::now());
     while since.elapsed() < CALM {
@@ -127,28 +128,28 @@ fn node(index: usize) -> Value {
     })
 }
 
-/// Milliseconds of processor time that one look takes.
+/// Returns the CPU time of one reconcile pass, in milliseconds.
 fn cost(cluster: &mut Cluster) -> anyhow::Result<f64> {
     let at = cluster.at("cp1")?;
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 180)?;
     let agent = agent()?;
     let (looks, before) = (looks(cluster, &at)?, used(agent)?);
-    let deadline = Deadline::new(180, "the agent to look");
+    let deadline = Deadline::new(180, "the agent to run its reconcile passes");
     for _ in 0..WAKES {
         cluster.wake("cp1", &deadline)?;
         std::thread::sleep(BETWEEN);
     }
     let after = used(agent)?;
     let looked = self::looks(cluster, &at)? - looks;
-    ensure!(looked >= 10.0, "only {looked} looks");
+    ensure!(looked >= 10.0, "the agent ran only {looked} reconcile passes");
     Ok((after - before) / looked)
 }
 
 fn looks(cluster: &Cluster, at: &str) -> anyhow::Result<f64> {
     let text = cluster.machinectl(&["status", "-n", at, "-o", "json"], 60)?;
     let value: Value = serde_json::from_str(&text)?;
-    let looks = found(&value).with_context(|| format!("no looks in {text}"))?;
+    let looks = found(&value).with_context(|| format!("the status has no `looks` field: {text}"))?;
     Ok(looks)
 }
 
@@ -163,7 +164,7 @@ fn found(value: &Value) -> Option<f64> {
     }
 }
 
-/// The agent's process: there is one network of machines at a time, and one machine in it.
+/// Returns the agent's PID. Only one test network exists at a time, and it has one machine.
 fn agent() -> anyhow::Result<u32> {
     let all = std::fs::read_dir("/proc")?.flatten();
     let is_it = |pid: &u32| {
@@ -171,15 +172,16 @@ fn agent() -> anyhow::Result<u32> {
         line.is_ok_and(|line| line == b"/opt/machined\0")
     };
     let mut pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.find(is_it).context("no agent runs")
+    pids.find(is_it).context("no agent is running")
 }
 
-/// Milliseconds of processor time so far, ended threads' too.
+/// Returns the CPU time that the process has used, including threads that have exited, in
+/// milliseconds.
 fn used(pid: u32) -> anyhow::Result<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields = text.rsplit(')').next().context("no fields")?;
     let ticks = fields.split_whitespace().skip(11).take(2);
     let ticks: Vec<f64> = ticks.map(str::parse).collect::<Result<_, _>>()?;
-    // Hundredths of a second, whatever the kernel's own clock.
+    // These values are in hundredths of a second, regardless of the kernel's tick rate.
     Ok(ticks.iter().sum::<f64>() * 10.0)
 }

@@ -1,5 +1,5 @@
-//! Our figures and a peer's, measured side by side in one run, as one table.
-//! docs/bench.md says how to read it; `just bench` runs it.
+//! Benchmarks machined against a baseline such as kubeadm in a single run, and prints one table.
+//! Run it with `just bench`; docs/bench.md explains the table.
 
 mod agent;
 mod agents;
@@ -29,20 +29,20 @@ use anyhow::Context;
 use settings::Settings;
 use table::Table;
 
-/// One on machines made of namespaces.
+/// A benchmark that needs no QEMU guest, because it runs in namespaces.
 type Part = fn(&Settings, &mut Table) -> anyhow::Result<()>;
 
 fn main() -> anyhow::Result<()> {
     let settings = Settings::from_env(std::env::args().skip(1).collect())?;
     let mut table = Table::default();
     let outcome = measure(&settings, &mut table);
-    // What was measured before a failure is shown all the same.
+    // Print the results so far even if a benchmark failed.
     println!("{table}");
     outcome
 }
 
 fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
-    // What needs a calm machine comes first, what is only counted comes last.
+    // Benchmarks that need an idle host run first, and size measurements run last.
     if settings.wants("ready") {
         ready(settings, table)?;
     }
@@ -73,7 +73,8 @@ fn measure(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Both ways to a Ready node, in turn, and the agent while it has nothing to do.
+/// Measures the time to a Ready node with machined and with kubeadm alternately, and the idle
+/// agent's resource use.
 fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let peer = peer::Peer::prepare(settings)?;
     let (mut ours, mut peers) = (Vec::new(), Vec::new());
@@ -86,7 +87,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     peer.done();
     let each = |of: fn(&ours::Ours) -> f64| ours.iter().map(of).collect::<Vec<_>>();
     let theirs = |of: fn(&peer::Round) -> f64| peers.iter().map(of).collect::<Vec<_>>();
-    // Whoever runs kubeadm has a node to use when both are there.
+    // A kubeadm node is usable once it is Ready and `kubeadm init` has finished.
     let usable = theirs(|round| round.ready.max(round.ended));
     table.compare(
         "config accepted to node Ready | kubeadm init ended, node Ready",
@@ -96,7 +97,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         0.45,
     );
     table.beside(
-        "config accepted to node Ready | kubeadm init begun to node Ready",
+        "config accepted to node Ready | kubeadm init started to node Ready",
         "s",
         &each(|round| round.ready),
         &theirs(|round| round.ready),
@@ -108,7 +109,7 @@ fn ready(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
         &usable,
     );
     table.compare(
-        "memory in use, all pods run | the same by kubeadm",
+        "memory in use with all pods running | with kubeadm",
         "MiB",
         &each(|round| round.memory),
         &theirs(|round| round.memory),

@@ -1,4 +1,4 @@
-//! Our way to a Ready node.
+//! Measures how long machined takes to produce a Ready node.
 
 use std::path::Path;
 
@@ -9,19 +9,21 @@ use crate::guest::{node_ready, unit};
 use crate::settings::Settings;
 use crate::vitals;
 
-/// One round.
+/// The results of one round.
 pub struct Ours {
-    /// Seconds of the machine's own time from before the config is sent, so that enrolment counts too, to a Ready node.
+    /// Seconds of guest time until the node is Ready. Timing starts before the config is sent, so
+    /// it includes enrollment.
     pub ready: f64,
-    /// From there as well, until all is as desired: the cluster's objects and kube-proxy's applied.
+    /// Seconds from the same start until the machine is settled, which includes applying the
+    /// cluster's and kube-proxy's objects.
     pub settled: f64,
-    /// MiB of memory in use once all pods run.
+    /// Memory in use once all pods are running, in MiB.
     pub memory: f64,
-    /// The agent afterwards.
+    /// The idle agent's resource use afterwards.
     pub agent: Agent,
 }
 
-/// Boots a machine and gives it its config.
+/// Boots a machine, applies its config and bootstraps a cluster on it.
 pub fn round(settings: &Settings, round: usize) -> anyhow::Result<Ours> {
     let shop = Workshop::new(&format!("bench-ours-{round}"))?;
     let home = shop.path();
@@ -53,7 +55,7 @@ pub fn round(settings: &Settings, round: usize) -> anyhow::Result<Ours> {
     let log = home.join("cp1.serial.log");
     let start = vitals::now(&log)?;
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
-    machine.console("cp1 serves the machine API, generation 1", 60)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 60)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     let words = ["kubeconfig", "-n", &node, "--server", &machine.kube, "-o"];
     machinectl(home, &[&words[..], &[kubeconfig.as_str()]].concat(), 60)?;

@@ -1,4 +1,5 @@
-//! The peer: stock kubeadm in the same image, with the agent masked.
+//! The baseline for the time to a Ready node: stock kubeadm in the same image, with the agent
+//! masked.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -15,29 +16,29 @@ const UNIT: &str = "[Unit]\nDescription=Bench peer\nAfter=basic.target systemd-n
     ExecStartPre=/usr/bin/mount -t erofs -o ro /dev/disk/by-id/virtio-extra /run/bench\n\
     ExecStart=/usr/bin/sh /run/bench/SCRIPT\n";
 
-/// One round.
+/// The results of one round.
 pub struct Round {
-    /// Seconds from the start of `kubeadm init` to a Ready node, by the machine's clock.
+    /// Seconds of guest time from the start of `kubeadm init` to a Ready node.
     pub ready: f64,
-    /// Seconds that `kubeadm init` took, by the same clock.
+    /// Seconds of guest time that `kubeadm init` took.
     pub ended: f64,
-    /// MiB of memory in use once all pods run.
+    /// Memory in use once all pods are running, in MiB.
     pub memory: f64,
 }
 
-/// A machine's disk with the control plane's images in containerd's store.
+/// A machine disk whose containerd store already holds the control plane's container images.
 pub struct Peer {
     shop: Workshop,
     tools: PathBuf,
 }
 
 impl Peer {
-    /// Makes the images from the node image's own programs and has a guest import
-    /// them, so that a round begins as a machine does that was given them before.
+    /// Builds container images from the node image's binaries and imports them in a guest, so that
+    /// each round starts with the images already pulled.
     pub fn prepare(settings: &Settings) -> anyhow::Result<Self> {
         let shop = Workshop::new("bench-peer")?;
         let tools = shop.path().join("tools.erofs");
-        eprintln!("bench: making kubeadm's disk");
+        eprintln!("bench: building the disk for kubeadm");
         let made = run(
             &settings.scripts.join("peer/disk.sh"),
             &[
@@ -50,7 +51,7 @@ impl Peer {
         )?;
         ensure!(
             made.code == 0,
-            "making kubeadm's disk failed: {}",
+            "cannot build the disk for kubeadm: {}",
             made.stderr
         );
         let peer = Self { shop, tools };
@@ -91,8 +92,8 @@ impl Peer {
         let said = machine.console("bench: kubeadm ended after ", 600)?;
         let ended = said.split("ended after ").nth(1);
         let ended = ended.and_then(|rest| rest.split_whitespace().next()?.parse::<f64>().ok());
-        let ended = ended.with_context(|| format!("no time in {said:?}"))?;
-        eprintln!("bench: kubeadm: init ended after {ended:.1} s");
+        let ended = ended.with_context(|| format!("the console line {said:?} has no duration"))?;
+        eprintln!("bench: kubeadm: init finished after {ended:.1} s");
         let memory = vitals::used(&machine, &kubeconfig, &log)?;
         machine.cut_power();
         Ok(Round {
@@ -102,7 +103,7 @@ impl Peer {
         })
     }
 
-    /// All rounds held: nothing of them is kept.
+    /// Removes the working files after all rounds have succeeded.
     pub fn done(self) {
         self.shop.done();
     }

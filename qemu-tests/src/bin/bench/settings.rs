@@ -1,44 +1,45 @@
-//! What the recipe hands over.
+//! Benchmark settings, read from the environment variables that `just bench` sets.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use qemu_tests::Image;
 
-/// The parts, in the order of the table.
+/// The names of the benchmarks, in table order.
 const PARTS: [&str; 11] = [
     "ready", "boot", "join", "learner", "load", "endpoint", "balancer", "agents", "look",
     "secrets", "sizes",
 ];
 
-/// Where everything is, and how much of it to do.
+/// The paths of the binaries under test, and how many times each benchmark runs.
 pub struct Settings {
-    /// The CLI as released.
+    /// The release build of the CLI.
     pub machinectl: PathBuf,
-    /// The agent as released.
+    /// The release build of the agent.
     pub machined: PathBuf,
-    /// The folder of the image's Kubernetes binaries; kubeadm is among them.
+    /// The directory of the image's Kubernetes binaries, including kubeadm.
     pub kubernetes: PathBuf,
-    /// The tree's folder `image`.
+    /// The repository's `image` directory.
     pub scripts: PathBuf,
-    /// How often both ways to a Ready node are gone.
+    /// The number of rounds for benchmarks that build a cluster.
     pub rounds: usize,
-    /// How often each machine is booted.
+    /// How many times each machine is booted.
     pub boots: usize,
-    /// How often each fault of the endpoint is caused.
+    /// How many times each endpoint fault is injected.
     pub faults: usize,
-    /// What plays a machine's surroundings.
+    /// The path of `node-double`, which mocks the system around the agent.
     pub double: String,
     parts: Vec<String>,
 }
 
 impl Settings {
-    /// From the recipe's variables; `parts` chooses, none means all.
+    /// Reads the settings from the environment. `parts` selects benchmarks; an empty list selects
+    /// all.
     pub fn from_env(parts: Vec<String>) -> anyhow::Result<Self> {
         for part in &parts {
             ensure!(
                 PARTS.contains(&part.as_str()),
-                "no part {part:?}: there are {}",
+                "unknown benchmark {part:?}: choose from {}",
                 PARTS.join(", ")
             );
         }
@@ -58,17 +59,18 @@ impl Settings {
         })
     }
 
-    /// The node image with the agent as released. Only parts that boot machines need it.
+    /// Returns the node image with the release build of the agent. Only benchmarks that boot VMs
+    /// need it.
     pub fn image(&self) -> anyhow::Result<Image> {
         Image::from_env()
     }
 
-    /// Its folder.
+    /// Returns the node image's directory.
     pub fn image_folder(&self) -> anyhow::Result<PathBuf> {
         path("MACHINED_IMAGE")
     }
 
-    /// Whether a part is to be measured.
+    /// Returns whether the benchmark was selected.
     pub fn wants(&self, part: &str) -> bool {
         self.parts.is_empty() || self.parts.iter().any(|p| p == part)
     }
@@ -85,5 +87,5 @@ fn count(name: &str, default: usize) -> anyhow::Result<usize> {
         return Ok(default);
     };
     let count = text.parse().ok().filter(|n| (1..=20).contains(n));
-    count.with_context(|| format!("{name} is {text:?}: give a number from 1 to 20"))
+    count.with_context(|| format!("{name} is {text:?}, but must be a number from 1 to 20"))
 }

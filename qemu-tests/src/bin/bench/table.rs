@@ -1,8 +1,9 @@
-//! One table: figure, ours, the peer's, ratio, target, met or missed.
+//! The results table. Each row has a metric, machined's value, the baseline's (peer's) value, their
+//! ratio, the target, and whether the target was met.
 
 use std::fmt;
 
-/// The rows so far, and what is to be said below them.
+/// The rows so far, and the notes to print below them.
 #[derive(Default)]
 pub struct Table {
     rows: Vec<[String; 6]>,
@@ -10,7 +11,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// Ours against a peer: the medians' ratio is what the target is about.
+    /// Adds a row whose target limits the ratio of our median to the peer's median.
     pub fn compare(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64], target: f64) {
         let (a, b) = (median(ours), median(peer));
         let ratio = a / b;
@@ -27,7 +28,7 @@ impl Table {
         }
     }
 
-    /// Ours beside a peer's, without a target.
+    /// Adds a row that compares the medians without a target.
     pub fn beside(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64]) {
         let (a, b) = (median(ours), median(peer));
         let shown = [a, b].map(|value| format!("{} {unit}", number(value)));
@@ -38,7 +39,8 @@ impl Table {
             .push([figure, ours, peer, ratio, "-".to_owned(), "-".to_owned()]);
     }
 
-    /// The worst of ours against a bound, beside the peer's worst: of a few values that is what p99 is.
+    /// Adds a row whose target limits our worst value, shown next to the peer's worst. With few
+    /// values, the worst is the p99.
     pub fn worst(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64], target: f64) {
         let worst = |of: &[f64]| of.iter().copied().fold(f64::NAN, f64::max);
         let (a, b) = (worst(ours), worst(peer));
@@ -50,10 +52,11 @@ impl Table {
             format!("<= {target} {unit}"),
             verdict(a <= target),
         ]);
-        self.note(format!("{figure}: each: {ours:.2?} against {peer:.2?}"));
+        self.note(format!("{figure}: each run: {ours:.2?} against {peer:.2?}"));
     }
 
-    /// How much more ours is than the peer's, run by run: the median of that against a bound.
+    /// Adds a row whose target limits the median of the per-run differences between our value and
+    /// the peer's.
     pub fn more(&mut self, figure: &str, unit: &str, ours: &[f64], peer: &[f64], target: f64) {
         let (a, b) = (median(ours), median(peer));
         let more: Vec<_> = ours.iter().zip(peer).map(|(a, b)| a - b).collect();
@@ -66,16 +69,16 @@ impl Table {
             format!("<= +{target} {unit}"),
             verdict(middle <= target),
         ]);
-        self.note(format!("{figure}: more in each run: {more:+.3?}"));
+        self.note(format!("{figure}: overhead in each run: {more:+.3?}"));
     }
 
-    /// The median of ours against a bound, and each below the table.
+    /// Adds a row whose target limits our median, and lists every run in a note.
     pub fn spread(&mut self, figure: &str, unit: &str, ours: &[f64], target: f64) {
         self.bound(figure, unit, median(ours), target);
         self.note(format!("{figure}: each run: {ours:.2?}"));
     }
 
-    /// Ours against a bound.
+    /// Adds a row whose target limits a single value.
     pub fn bound(&mut self, figure: &str, unit: &str, ours: f64, target: f64) {
         self.rows.push([
             figure.to_owned(),
@@ -87,14 +90,14 @@ impl Table {
         ]);
     }
 
-    /// A figure without a target.
+    /// Adds a row without a target.
     pub fn tell(&mut self, figure: &str, ours: String) {
         let none = || "-".to_owned();
         self.rows
             .push([figure.to_owned(), ours, none(), none(), none(), none()]);
     }
 
-    /// A line below the table.
+    /// Adds a line below the table.
     pub fn note(&mut self, note: impl Into<String>) {
         self.notes.push(note.into());
     }
@@ -117,7 +120,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// The middle, or between the two in the middle.
+/// Returns the median, or NaN if there are no values.
 fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

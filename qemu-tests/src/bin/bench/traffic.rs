@@ -1,5 +1,6 @@
-//! What a cluster of three bears: objects are written, watched and read at all API servers at once. Ours, and kubeadm's on
-//! machines of the same kind with the same programs.
+//! Benchmarks a three-node cluster under load: objects are written, watched and read through all
+//! API servers at once. Compares machined's cluster with kubeadm's on the same kind of machines
+//! with the same binaries.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,32 +20,32 @@ use crate::{inside, kubeadm};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Objects of a kilobyte that are written, and after that read.
+/// The number of 1 kB objects that are written and then read.
 const OBJECTS: usize = 3000;
-/// Clients that do it, one request after the other.
+/// The number of concurrent clients. Each sends one request at a time.
 const CLIENTS: usize = 12;
-/// Who watches all of them.
+/// The number of watches on all objects.
 const WATCHES: usize = 30;
 
-/// How long the watches may be behind the last write.
+/// How long the watches may lag behind the last write.
 const BEHIND: Duration = Duration::from_secs(300);
 
-/// Within so many bytes of an event is its object's name.
+/// An object's name appears within this many bytes of the start of its watch event.
 const NAMED: usize = 200;
 
-/// How long a cluster has stood before: what its start costs is another figure.
+/// How long a new cluster stays idle before the load starts. Startup cost is measured separately.
 const STOOD: Duration = Duration::from_secs(60);
 
-/// Figures of one cluster, by name, with how much worse than the peer's they may be.
+/// The name and unit of each metric, and its maximum ratio to the peer's value.
 const FIGURES: [(&str, &str, f64); 5] = [
     ("load: 3000 objects written", "s", 1.1),
     ("load: a write, p99", "ms", 1.1),
     ("load: 3000 objects read", "s", 1.1),
     ("load: a read, p99", "ms", 1.1),
-    ("load: etcd's write to its log, mean", "ms", 1.1),
+    ("load: etcd WAL fsync, mean", "ms", 1.1),
 ];
 
-/// Both in turn, as often as is asked.
+/// Measures both clusters alternately for the configured number of rounds.
 pub fn compare(settings: &Settings, table: &mut Table) -> anyhow::Result<()> {
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
     for round in 1..=settings.rounds {
@@ -84,7 +85,7 @@ fn bear(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]> {
         }
         let [written, write] = all(&api, true).await?;
         let deadline = tokio::time::timeout(BEHIND, watches.join_all()).await;
-        let ended = deadline.context("watches are five minutes behind")?;
+        let ended = deadline.context("the watches lag more than five minutes behind the writes")?;
         ended.into_iter().collect::<anyhow::Result<()>>()?;
         let after = synced(&etcd).await?;
         let [took, read] = all(&api, false).await?;
@@ -93,7 +94,8 @@ fn bear(kubeconfig: &Path, pki: &Path) -> anyhow::Result<[f64; 5]> {
     })
 }
 
-/// Each object once. Seconds for all, and milliseconds that 99 of 100 took at most.
+/// Writes or reads each object once. Returns the total time in seconds and the p99 latency in
+/// milliseconds.
 async fn all(api: &Client, write: bool) -> anyhow::Result<[f64; 2]> {
     let begun = Instant::now();
     let mut clients = JoinSet::new();
@@ -124,7 +126,7 @@ async fn all(api: &Client, write: bool) -> anyhow::Result<[f64; 2]> {
     Ok([seconds, *last])
 }
 
-/// Ends when all objects have been seen.
+/// Watches until every object has been received.
 async fn watch(api: &Client, index: usize) -> anyhow::Result<()> {
     let mut line = api.connect(server(index)).await?;
     let (path, mut seen) = (format!("{MAPS}?watch=true"), 0);
@@ -138,7 +140,7 @@ async fn watch(api: &Client, index: usize) -> anyhow::Result<()> {
     .await
 }
 
-/// How long the first member's writes to its log have taken, and how many there were.
+/// Returns the total duration and the count of the first etcd member's WAL fsyncs.
 async fn synced(etcd: &Client) -> anyhow::Result<[f64; 2]> {
     let at = SocketAddr::new(server(0).ip(), 2379);
     let (code, body) = etcd.connect(at).await?.get("/metrics").await?;
@@ -147,7 +149,7 @@ async fn synced(etcd: &Client) -> anyhow::Result<[f64; 2]> {
     let value = |name: &str| {
         let name = format!("etcd_disk_wal_fsync_duration_seconds_{name} ");
         let value = text.lines().find_map(|line| line.strip_prefix(&name));
-        let value = value.with_context(|| format!("etcd has no {name}"))?;
+        let value = value.with_context(|| format!("etcd has no metric {name}"))?;
         Ok::<f64, anyhow::Error>(value.trim().parse()?)
     };
     Ok([value("sum")?, value("count")?])

@@ -1,5 +1,6 @@
-//! What a machine says of itself while it is measured: its own time, and its memory in use that cannot be given back, by
-//! the kernel's own reckoning. An emulated machine's time is no host's (decision 16): a busy host makes it slower.
+//! Reads the uptime and the unreclaimable memory (`MemTotal - MemAvailable`) that a guest reports
+//! during a benchmark. An emulated machine's clock is independent of the host's (decision 16): it
+//! runs slower when the host is busy.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,10 +21,10 @@ done
 const UNIT: &str = "[Unit]\nDescription=Bench vitals\n[Service]\nImportCredential=bench.vitals\n\
     ExecStart=/usr/bin/sh %d/bench.vitals\n";
 
-/// From the moment all pods run to the sample that counts.
+/// The delay between all pods running and the memory sample.
 const CALM: Duration = Duration::from_secs(60);
 
-/// Has the machine write them to its console, twice a second.
+/// Adds a unit that prints the machine's uptime and memory use to the console twice a second.
 pub fn told(spec: Spec) -> Spec {
     let probe = unit("bench-vitals.service", UNIT);
     let mut spec = spec;
@@ -34,7 +35,8 @@ pub fn told(spec: Spec) -> Spec {
     spec
 }
 
-/// Waits until all of the cluster's own pods run, and a minute; returns MiB.
+/// Waits until all system pods are Ready and one more minute, then returns the memory in use in
+/// MiB.
 pub fn used(machine: &Machine, kubeconfig: &Path, log: &Path) -> anyhow::Result<f64> {
     let deadline = Deadline::new(600, "all pods of the cluster to run");
     let columns = "jsonpath={.items[*].status.conditions[?(@.type==\"Ready\")].status}";
@@ -43,7 +45,7 @@ pub fn used(machine: &Machine, kubeconfig: &Path, log: &Path) -> anyhow::Result<
     let env = [("KUBECONFIG", kubeconfig)];
     loop {
         let ran = run_quietly(Path::new("kubectl"), &asked, &env, &deadline)?;
-        // etcd, three of the control plane, kube-proxy and CoreDNS.
+        // The six pods are etcd, the three control plane components, kube-proxy and CoreDNS.
         let mut pods = ran.stdout.split_whitespace();
         if pods.clone().count() >= 6 && pods.all(|ready| ready == "True") {
             break;
@@ -57,12 +59,12 @@ pub fn used(machine: &Machine, kubeconfig: &Path, log: &Path) -> anyhow::Result<
     Ok(mib)
 }
 
-/// Seconds since the machine's kernel started, by its own clock. It may not have begun to say so.
+/// Returns the guest's uptime in seconds. Waits for the first sample if there is none yet.
 pub fn now(log: &Path) -> anyhow::Result<f64> {
     if let Ok((up, _)) = last(log) {
         return Ok(up);
     }
-    let deadline = Deadline::new(60, "the machine to say how it is");
+    let deadline = Deadline::new(60, "the machine to report its uptime");
     loop {
         std::thread::sleep(Duration::from_millis(100));
         match last(log) {
@@ -72,7 +74,7 @@ pub fn now(log: &Path) -> anyhow::Result<f64> {
     }
 }
 
-/// What it said last: seconds and kB.
+/// Returns the latest sample: uptime in seconds and memory in kB.
 fn last(log: &Path) -> anyhow::Result<(f64, f64)> {
     let text = std::fs::read(log).with_context(|| format!("read {}", log.display()))?;
     let text = String::from_utf8_lossy(&text).into_owned();
@@ -81,5 +83,5 @@ fn last(log: &Path) -> anyhow::Result<(f64, f64)> {
         let memory = memory.strip_suffix(" kB.")?;
         Some((up.parse().ok()?, memory.parse().ok()?))
     });
-    said.context("the machine has not said how it is")
+    said.context("the machine has not reported its uptime and memory use yet")
 }

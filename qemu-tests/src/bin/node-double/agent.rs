@@ -1,4 +1,4 @@
-//! machined.service: the agent under test, started again whenever it ends.
+//! Mocks `machined.service`: runs the agent under test and restarts it whenever it exits.
 
 use std::fs::File;
 use std::path::Path;
@@ -20,7 +20,7 @@ const LOG: &str = "/var/log/machined.log";
 const CREDENTIALS: &str = "/run/credentials";
 
 pub(crate) async fn supervise(units: Units) -> anyhow::Result<()> {
-    // A machine of somebody else's has none.
+    // A machine for kubeadm has no agent.
     if !Path::new(AGENT_PROGRAM).exists() {
         return std::future::pending().await;
     }

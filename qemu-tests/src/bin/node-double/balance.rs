@@ -1,5 +1,5 @@
-//! The load balancer that a cluster brings along: one address, and behind it whoever takes a
-//! connection, those whose API server is ready before others (docs/operations/endpoint.md).
+//! Mocks an external load balancer. It forwards TCP connections from one address to the control
+//! planes, and prefers those whose API server is ready (docs/operations/endpoint.md).
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -10,13 +10,14 @@ use anyhow::Context;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 
-/// The longest that one may take to take a connection.
+/// How long a backend may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(1);
 
-/// A machine that is gone says nothing: connections to it are cut after this.
+/// A machine that lost power does not close its connections, so they are dropped after this long
+/// without a response.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// Between questions whether an API server is ready.
+/// The pause between readiness checks of an API server.
 const AGAIN: Duration = Duration::from_millis(250);
 
 /// A control plane machine.
@@ -26,7 +27,7 @@ struct Server {
 }
 
 pub(crate) async fn run(at: &str, ports: &str, to: &str) -> anyhow::Result<std::process::ExitCode> {
-    let at: IpAddr = at.parse().context("the address")?;
+    let at: IpAddr = at.parse().context("invalid listen address")?;
     let to = to.split(',').map(|ip| {
         let (ip, ready) = (ip.parse()?, AtomicBool::new(false));
         Ok::<_, std::net::AddrParseError>(Server { ip, ready })
@@ -37,11 +38,11 @@ pub(crate) async fn run(at: &str, ports: &str, to: &str) -> anyhow::Result<std::
     }
     let mut tasks = Vec::new();
     for port in ports.split(',') {
-        let port: u16 = port.parse().context("the port")?;
+        let port: u16 = port.parse().context("invalid port")?;
         let listener = TcpListener::bind((at, port)).await?;
         tasks.push(tokio::spawn(accept(listener, port, Arc::clone(&to))));
     }
-    println!("balances {at}");
+    println!("load balancer is listening on {at}");
     for task in tasks {
         task.await??;
     }
@@ -57,7 +58,7 @@ async fn accept(listener: TcpListener, port: u16, to: Arc<[Server]>) -> anyhow::
     }
 }
 
-/// Knows whether one is ready.
+/// Polls one backend's `/readyz` forever and records the result.
 async fn watch(to: Arc<[Server]>, place: usize) {
     let server = &to[place];
     let url = format!("https://{}/readyz", SocketAddr::new(server.ip, 6443));
@@ -74,7 +75,7 @@ async fn watch(to: Arc<[Server]>, place: usize) {
 }
 
 async fn serve(mut client: TcpStream, port: u16, all: &[Server], turn: &AtomicUsize) {
-    // Where none is ready, as before a cluster is there, any will do.
+    // If no backend is ready, as before bootstrap, try all of them.
     let ready = |server: &&Server| server.ready.load(Ordering::Relaxed);
     let to: Vec<_> = if all.iter().any(|server| ready(&server)) {
         all.iter().filter(ready).collect()
@@ -82,7 +83,8 @@ async fn serve(mut client: TcpStream, port: u16, all: &[Server], turn: &AtomicUs
         all.iter().collect()
     };
     for _ in &to {
-        // Whoever took the last one is asked first: one that is away costs one wait, not every other.
+        // Skip past a backend that fails, so that an unreachable one costs a single timeout instead
+        // of one on every round.
         let next = turn.load(Ordering::Relaxed);
         let address = SocketAddr::new(to[next % to.len()].ip, port);
         let connecting = tokio::time::timeout(CONNECT, TcpStream::connect(address));

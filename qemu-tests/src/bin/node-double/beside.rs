@@ -1,4 +1,5 @@
-//! Programs on the node that no unit of the image is: what somebody else would have installed there.
+//! Runs extra processes on the node that are not units of the image, like software that a user has
+//! installed.
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
@@ -9,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const LOG: &str = "/var/log/beside.log";
 
-/// Those that were started.
+/// The extra processes that have been started.
 #[derive(Clone, Default)]
 pub(crate) struct Beside(Arc<Mutex<Vec<Child>>>);
 
@@ -25,11 +26,11 @@ impl Beside {
         }
     }
 
-    /// Tells them all to end, and waits for none.
+    /// Sends SIGTERM to all processes without waiting for them.
     pub(crate) fn stop_all(&self) {
         for child in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             if let Some(pid) = Pid::from_raw(child.id().cast_signed()) {
-                // One that has ended is as it should be.
+                // Ignore the error if the process has already exited.
                 let _ = kill_process(pid, Signal::TERM);
             }
         }
@@ -47,5 +48,5 @@ fn spawn(words: &str) -> anyhow::Result<Child> {
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()
-        .context("start it")
+        .context("start the process")
 }

@@ -1,5 +1,6 @@
-//! systemd's manager and logind, as far as the agent talks to them, on a real bus. Jobs end at once
-//! and well; what needs a scripted failure is tried against the double in the agent's own tests.
+//! Mocks the parts of systemd's manager and logind that the agent uses, on a real D-Bus. Jobs
+//! normally succeed at once; scripted failures are tested against the systemd mock in the agent's
+//! own tests.
 
 use std::io::{BufRead, BufReader};
 use std::process::{ExitCode, Stdio};
@@ -20,12 +21,13 @@ pub(crate) const ADDRESS: &str = "unix:path=/run/dbus/system_bus_socket";
 const SYSTEMD: &str = "/org/freedesktop/systemd1";
 const LOGIN: &str = "/org/freedesktop/login1";
 
-/// What the harness is told by the exit code: any other is a crash of the double.
+/// Exit codes that tell the test harness how the node went down. Any other code means that
+/// `node-double` crashed.
 const OFF: u8 = 10;
 const REBOOT: u8 = 11;
 
 pub(crate) async fn run() -> anyhow::Result<ExitCode> {
-    // Opened for both, so that it never ends.
+    // Open the console for writing too, so that reading never reaches the end of the file.
     let console = std::fs::File::options()
         .read(true)
         .write(true)
@@ -36,7 +38,7 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
             println!("{}", line.trim_end());
         }
     });
-    slots::boot().context("play the boot loader")?;
+    slots::boot().context("run the mock boot loader")?;
     let _bus = start_bus().await?;
     let (units, pods) = (Units::new(), Pods::default());
     let beside = Beside::default();
@@ -52,7 +54,7 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
         .name("org.freedesktop.login1")
         .build()
         .await
-        .context("serve systemd's names")?;
+        .context("acquire systemd's D-Bus names")?;
     let down = tokio::select! {
         down = units.down() => down,
         ended = agent::supervise(units.clone()) => { ended?; units.down().await }
@@ -60,8 +62,8 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
         ended = kubelet::healthz(units.clone()) => { ended?; Down::Off }
         () = report::run(units.clone()) => Down::Off,
     };
-    println!("node: goes down: {down:?}");
-    // As systemd does it: everything is told at once, and nothing waits for anything else.
+    println!("node: shutting down: {down:?}");
+    // Like systemd, signal everything at once, without any ordering.
     units.signal(AGENT, Signal::TERM);
     beside.stop_all();
     pods.stop_all().await;
@@ -71,8 +73,8 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
     }))
 }
 
-/// Orders of the harness: what no part of the node does by itself. Their end is the harness's, and
-/// with that the node's.
+/// Executes the test harness's commands from standard input, such as killing a process. The end of
+/// input means that the harness has exited, so the node exits too.
 fn obey(units: &Units, pods: &Pods, beside: &Beside) {
     for order in std::io::stdin().lines().map_while(Result::ok) {
         match order.split_once(' ') {
@@ -83,9 +85,9 @@ fn obey(units: &Units, pods: &Pods, beside: &Beside) {
             Some(("run", words)) => beside.run(words),
             Some(("ahead", seconds)) => match clock::leap(seconds) {
                 Ok(()) => println!("node: is {seconds} s ahead"),
-                Err(error) => println!("node: cannot be ahead: {error:#}"),
+                Err(error) => println!("node: cannot shift the clock: {error:#}"),
             },
-            _ => println!("node: no such order: {order}"),
+            _ => println!("node: unknown command: {order}"),
         }
     }
     std::process::exit(0);
@@ -99,9 +101,9 @@ async fn start_bus() -> anyhow::Result<tokio::process::Child> {
         .stdout(Stdio::piped())
         .spawn()
         .context("start dbus-daemon")?;
-    let out = bus.stdout.take().context("dbus-daemon is mute")?;
+    let out = bus.stdout.take().context("dbus-daemon's stdout is not piped")?;
     let first = tokio::io::BufReader::new(out).lines().next_line().await?;
-    first.context("dbus-daemon ended")?;
+    first.context("dbus-daemon exited before printing its address")?;
     Ok(bus)
 }
 
@@ -128,8 +130,8 @@ impl Login {
     }
 }
 
-/// As `ListUnitsByNames` gives them: name, description, load, active and sub state, what it follows, its
-/// object, and its job's number, type and object.
+/// One entry of `ListUnitsByNames`: name, description, load state, active state, sub state,
+/// followed unit, object path, and the job's ID, type and object path.
 type Listed = (
     String,
     String,
@@ -158,10 +160,10 @@ impl Manager {
         }
         println!("node: {operation} {unit}");
         let mut result = "done";
-        // Who asks for it is answered at once.
+        // A oneshot unit runs in the background, so that the caller gets the job path at once.
         let once = once::file(unit).filter(|_| operation != "stop");
         match (operation, unit) {
-            // What it takes is the kernel's of this node's network alone.
+            // The nftables rules affect only this node's network namespace.
             ("start" | "restart" | "reload", FIREWALL) => match load_rules().await {
                 Ok(()) => self.0.runs(unit),
                 Err(error) => {
@@ -169,7 +171,7 @@ impl Manager {
                     result = "failed";
                 }
             },
-            // It comes back by itself.
+            // The supervisor restarts the agent.
             ("restart", AGENT) => self.0.signal(AGENT, Signal::TERM),
             _ if once.is_some() => {}
             _ if let Some(done) = slots::work(unit) => {
@@ -289,7 +291,7 @@ impl Manager {
     ) -> zbus::Result<()>;
 }
 
-/// A unit's object.
+/// A unit's D-Bus object.
 struct View(Units, String);
 
 #[interface(name = "org.freedesktop.systemd1.Unit")]
@@ -310,7 +312,7 @@ impl View {
     }
 }
 
-/// The same object as a service.
+/// The `Service` interface of a unit's D-Bus object.
 struct Service(View);
 
 #[interface(name = "org.freedesktop.systemd1.Service")]

@@ -1,4 +1,5 @@
-//! The node's clock, where the harness moves it: `AHEAD` in the environment says by how many seconds.
+//! Shifts the node's clock for tests that need it. The environment variable `AHEAD` gives the
+//! offset in seconds.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -10,11 +11,11 @@ const DOUBLE: &str = "/proc/self/exe";
 static MOVES: AtomicBool = AtomicBool::new(false);
 static AHEAD: AtomicI64 = AtomicI64::new(0);
 
-/// From the environment, before anything is started, and any thread.
+/// Reads the offset from the environment. Call this before starting any process or thread.
 pub(crate) fn read() -> anyhow::Result<()> {
     if let Ok(ahead) = std::env::var("AHEAD") {
         let ahead = ahead.parse().context("AHEAD")?;
-        // It is kubelet and systemd, too.
+        // This process acts as the kubelet and systemd, so it needs the shifted time too.
         clock::own(ahead)?;
         AHEAD.store(ahead, Ordering::Relaxed);
         MOVES.store(true, Ordering::Relaxed);
@@ -22,7 +23,8 @@ pub(crate) fn read() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A program's command; once it is started, [`begin`] has it go on.
+/// Builds a command for `program`. After spawning the command, call [`resume`] to let the process
+/// run.
 pub(crate) fn command(program: &str) -> std::process::Command {
     if MOVES.load(Ordering::Relaxed) {
         clock::command(DOUBLE, program)
@@ -31,7 +33,7 @@ pub(crate) fn command(program: &str) -> std::process::Command {
     }
 }
 
-/// Has it go on with the node's time.
+/// Lets a spawned process run with the node's clock offset.
 pub(crate) fn begin(pid: Option<u32>) -> anyhow::Result<()> {
     match pid {
         Some(pid) if MOVES.load(Ordering::Relaxed) => {
@@ -41,9 +43,9 @@ pub(crate) fn begin(pid: Option<u32>) -> anyhow::Result<()> {
     }
 }
 
-/// All that runs here is in another time from now on.
+/// Sets a new clock offset for all running and future processes on the node.
 pub(crate) fn leap(ahead: &str) -> anyhow::Result<()> {
-    let ahead = ahead.parse().context("no number")?;
+    let ahead = ahead.parse().context("the clock offset is not a number")?;
     AHEAD.store(ahead, Ordering::Relaxed);
     clock::leap(ahead)
 }

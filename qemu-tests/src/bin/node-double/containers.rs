@@ -1,6 +1,7 @@
-//! Static pods as processes of the node: their one container's command, in the node's network and
-//! with the node's paths, as host networking and host paths have it. They outlive kubelet, as
-//! containers do, and are started again as kubelet would: at once, then with a growing pause.
+//! Runs static pods as plain processes. Each pod's only container runs in the node's network and
+//! file system, which is equivalent to host networking and host paths. Like real containers, the
+//! processes outlive the kubelet. They are restarted as the kubelet would: first at once, then with
+//! exponential backoff.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,14 +23,14 @@ use crate::{clock, image};
 
 const LOGS: &str = "/var/log/pods";
 
-/// kubelet's pauses before a restart: doubled each time, from the second on.
+/// The kubelet's restart backoff. It applies from the second restart on and doubles each time.
 const PAUSE: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(300);
 
-/// How long one may take to end by itself, where its manifest says nothing else.
+/// The termination grace period, in seconds, if the manifest sets none.
 const GRACE: u64 = 30;
 
-/// Those that run, by their manifest's path.
+/// The running pods, keyed by manifest path.
 #[derive(Clone, Default)]
 pub(crate) struct Pods(Arc<Mutex<BTreeMap<String, Running>>>);
 
@@ -42,13 +43,14 @@ struct Running {
 }
 
 impl Pods {
-    /// One step towards what the manifests say. A changed one ends first and is started by a later step.
+    /// Starts and stops pods to match the manifests. A pod whose manifest changed is stopped now
+    /// and started by a later call.
     pub(crate) fn agree(&self, wanted: &BTreeMap<String, String>) {
         let mut running = self.lock();
         running.retain(|_, pod| !pod.task.is_finished());
         for (path, pod) in running.iter() {
             if wanted.get(path) != Some(&pod.manifest) && !*pod.stop.borrow() {
-                println!("node: stops pod {}", pod.name);
+                println!("node: stopping pod {}", pod.name);
                 pod.stop.send_replace(true);
             }
         }
@@ -58,7 +60,7 @@ impl Pods {
             }
             match Pod::read(manifest) {
                 Ok(pod) => {
-                    println!("node: starts pod {}", pod.name);
+                    println!("node: starting pod {}", pod.name);
                     let (stop, told) = watch::channel(false);
                     let (pid, name) = (Arc::default(), pod.name.clone());
                     let task = tokio::spawn(pod.run(Arc::clone(&pid), told));
@@ -80,13 +82,13 @@ impl Pods {
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
         for pod in self.lock().values().filter(|pod| pod.name == name) {
             if let Some(pid) = *locked(&pod.pid) {
-                // One that has just ended is as the sender wants it.
+                // Ignore the error if the process has just exited.
                 let _ = kill_process(pid, signal);
             }
         }
     }
 
-    /// All at once, each within its grace period.
+    /// Stops all pods at once, each within its grace period.
     pub(crate) async fn stop_all(&self) {
         let all = std::mem::take(&mut *self.lock());
         for pod in all.values() {
@@ -119,16 +121,16 @@ impl Pod {
         let pod: Value = serde_saphyr::from_str(manifest)?;
         let text = |at: &str| pod.pointer(at).and_then(Value::as_str).unwrap_or_default();
         let host_network = pod.pointer("/spec/hostNetwork") == Some(&Value::Bool(true));
-        ensure!(host_network, "only pods of the host's network run here");
+        ensure!(host_network, "only pods with hostNetwork are supported");
         let words = pod.pointer("/spec/containers/0/command");
-        let words = words.and_then(Value::as_array).context("no command")?;
+        let words = words.and_then(Value::as_array).context("the container has no command")?;
         let words = words.iter().filter_map(Value::as_str);
         let command = words.map(image::here);
         let mut folders = Vec::new();
         let volumes = pod.pointer("/spec/volumes").and_then(Value::as_array);
         for volume in volumes.into_iter().flatten() {
             let at = |at: &str| volume.pointer(at).and_then(Value::as_str);
-            let path = at("/hostPath/path").context("only host paths are there")?;
+            let path = at("/hostPath/path").context("only hostPath volumes are supported")?;
             match at("/hostPath/type") {
                 Some("DirectoryOrCreate") => folders.push(path.to_owned()),
                 _ => ensure!(Path::new(path).exists(), "{path} is missing"),
@@ -170,7 +172,8 @@ impl Pod {
         }
     }
 
-    // Returns whether it was told to stop.
+    // Runs the container once. Returns `true` if it was stopped on request, and `false` if it
+    // exited.
     async fn once(
         &self,
         restarts: u32,
@@ -182,12 +185,13 @@ impl Pod {
         }
         std::fs::create_dir_all(&self.logs)?;
         let [program, arguments @ ..] = self.command.as_slice() else {
-            anyhow::bail!("an empty command");
+            anyhow::bail!("the container's command is empty");
         };
         let mut child = Command::from(clock::command(program))
             .args(arguments)
             .env_clear()
-            // Manifests of kubeadm's name programs of an image.
+            // kubeadm's manifests name binaries without a path, and rely on the container image's
+            // PATH.
             .env("PATH", "/opt/kubernetes:/usr/sbin:/usr/bin")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -217,7 +221,7 @@ impl Pod {
                 .await
                 .is_err()
             {
-                println!("node: pod {} is killed", self.name);
+                println!("node: killing pod {} after its grace period", self.name);
                 child.kill().await?;
             }
         }
@@ -226,7 +230,8 @@ impl Pod {
     }
 }
 
-/// As the container runtime writes them: time, stream, whole or part, text.
+/// Writes a stream to the log in the CRI format: timestamp, stream name, full or partial flag, and
+/// text.
 async fn keep(stream: impl AsyncRead + Unpin, name: &str, mut log: File) {
     let mut lines = BufReader::new(stream).lines();
     while let Ok(Some(line)) = lines.next_line().await {

@@ -1,5 +1,5 @@
-//! Questions to the API server: plain HTTP to a socket, behind which stock kubectl does the rest
-//! with kubelet's own kubeconfig.
+//! A minimal API server client. It sends plain HTTP to a Unix socket, where `kubectl proxy` handles
+//! TLS and authentication with the kubelet's kubeconfig.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -15,10 +15,9 @@ use crate::clock;
 
 const SOCKET: &str = "/run/kubelet.sock";
 
-/// The longest an answer may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// kubectl, for as long as the kubeconfig is this one.
+/// A `kubectl proxy` process for one kubeconfig. It must be replaced when the kubeconfig changes.
 pub(crate) struct Door {
     proxy: Child,
     kubeconfig: String,
@@ -51,7 +50,8 @@ impl Door {
         Path::new(SOCKET).exists()
     }
 
-    /// The answer's code and what is in it; `kind` is the body's type below `application/`.
+    /// Sends a request and returns the status code and JSON body. `kind` is the request's media
+    /// type without `application/`.
     pub(crate) async fn ask(
         &self,
         method: &str,
@@ -76,15 +76,15 @@ impl Door {
             Ok::<_, std::io::Error>(answer)
         };
         let answer = tokio::time::timeout(PATIENCE, asked).await;
-        let answer = answer.context("no answer in time")??;
+        let answer = answer.context("the request timed out")??;
         let answer = String::from_utf8_lossy(&answer);
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-        let code: u16 = code.context("no HTTP")?;
+        let code: u16 = code.context("the response has no HTTP status code")?;
         Ok((code, serde_json::from_str(body).unwrap_or(Value::Null)))
     }
 
-    /// The same, for what has to be done.
+    /// Like [`Self::request`], but fails unless the request succeeded.
     pub(crate) async fn told(
         &self,
         method: &str,

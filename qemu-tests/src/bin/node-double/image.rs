@@ -1,13 +1,15 @@
-//! The programs of the image that is played, and where a node of this kind has them.
+//! Maps the paths of binaries in the simulated OS image to their real locations on a namespace
+//! node.
 
 use std::path::Path;
 
 const HERE: &str = "/opt/kubernetes";
 
-/// On the disk, where a story wants it: the path of a program that ends at once.
+/// A file that a test can write. It holds the image path of a binary that must fail at once.
 const FAILS: &str = "/var/slots/fails";
 
-/// Where the newest minor is that the image says it has: it may be an older one here.
+/// Returns the directory of the newest minor version listed under `key` in os-release. A test may
+/// simulate an image with an older version.
 fn newest(key: &str) -> String {
     let text = std::fs::read_to_string("/run/os-release").unwrap_or_default();
     let version = text
@@ -20,7 +22,8 @@ fn newest(key: &str) -> String {
         .unwrap_or_else(|| HERE.to_owned())
 }
 
-/// Of a path in the image; any other stays.
+/// Translates the path of a binary in the image to its path on this node. Other paths are returned
+/// unchanged.
 pub(crate) fn here(path: &str) -> String {
     if std::fs::read_to_string(FAILS).is_ok_and(|fails| fails == path) {
         return "/usr/bin/false".to_owned();
@@ -34,7 +37,8 @@ pub(crate) fn here(path: &str) -> String {
     path.replacen("/usr/bin/machined", "/opt/machined", 1)
 }
 
-/// The program of this name in the folder that a unit's variable names, or else in that one.
+/// Resolves the binary `name` in the directory that a unit's environment variable specifies, or in
+/// `default_dir` if the variable is not set.
 pub(crate) fn named(name: &str, variables: &str, variable: &str, otherwise: &str) -> String {
     let folder = variables
         .lines()
@@ -42,7 +46,7 @@ pub(crate) fn named(name: &str, variables: &str, variable: &str, otherwise: &str
     here(&format!("{}/{name}", folder.unwrap_or(otherwise)))
 }
 
-/// What `env` starts of this name, by a unit's variables.
+/// Resolves the binary that `env` would start for `name`, given a unit's environment variables.
 pub(crate) fn by_path(name: &str, variables: &str) -> String {
     named(name, variables, "PATH", "/usr/bin")
 }

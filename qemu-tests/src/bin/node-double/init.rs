@@ -1,4 +1,5 @@
-//! The node's first process: with it goes everything else. It only buries what others leave behind.
+//! The node's PID 1. It only reaps orphaned processes. When it exits, the kernel kills all other
+//! processes of the node.
 
 use std::process::ExitCode;
 
@@ -16,7 +17,7 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let system = i32::try_from(child.id())?;
     loop {
         let Some((pid, status)) = wait(WaitOptions::empty())? else {
-            bail!("nobody to wait for");
+            bail!("no child process to wait for");
         };
         if pid.as_raw_nonzero().get() == system {
             let code = status.exit_status().unwrap_or(1);

@@ -1,4 +1,4 @@
-//! kubelet.service, its half that looks after static pods.
+//! Mocks the part of `kubelet.service` that manages static pods.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const MANIFESTS: &str = "/etc/kubernetes/manifests";
 
 const HEALTHZ: &str = "127.0.0.1:10248";
 
-/// kubelet is told by inotify; four small files are as quickly read.
+/// The real kubelet uses inotify, but polling four small files is cheap enough.
 const LOOK: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(units: Units, pods: Pods) -> anyhow::Result<()> {
@@ -26,7 +26,7 @@ pub(crate) async fn run(units: Units, pods: Pods) -> anyhow::Result<()> {
     }
 }
 
-/// Answers where a kubelet says that it is well, which kubeadm asks.
+/// Serves the kubelet's health endpoint, which kubeadm checks.
 pub(crate) async fn healthz(units: Units) -> anyhow::Result<()> {
     let listener = TcpListener::bind(HEALTHZ).await?;
     loop {
@@ -46,7 +46,7 @@ fn manifests() -> std::io::Result<BTreeMap<String, String>> {
         if name.starts_with('.') {
             continue;
         }
-        // One that has gone since is not there.
+        // Skip a manifest that was removed after the directory was listed.
         if let Ok(text) = std::fs::read_to_string(&path) {
             found.insert(path.display().to_string(), text);
         }

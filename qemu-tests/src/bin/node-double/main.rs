@@ -1,6 +1,6 @@
-//! What a node has around the agent, played: the first process, systemd and logind on a bus of
-//! the node's own, and a kubelet that runs static pods as processes. In namespaces that
-//! `netns/root.sh` makes. And the cluster's load balancer, played as well.
+//! Mocks the system around the agent on a namespace node: PID 1, systemd and logind on a private
+//! D-Bus, and a kubelet that runs static pods as processes. It runs in the namespaces that
+//! `netns/root.sh` creates. It also provides the cluster's mock load balancer.
 
 mod agent;
 mod balance;
@@ -51,11 +51,11 @@ fn run() -> anyhow::Result<ExitCode> {
     match words[..] {
         ["system"] => runtime.block_on(bus::run()),
         ["balance", at, ports, to] => runtime.block_on(balance::run(at, ports, to)),
-        _ => bail!("say init, system, balance ADDRESS PORTS ADDRESSES or ahead SECONDS PROGRAM..."),
+        _ => bail!("usage: node-double init | system | balance ADDRESS PORTS ADDRESSES | ahead SECONDS PROGRAM..."),
     }
 }
 
-/// Runs a program in another time.
+/// Runs a program with its clock shifted by `seconds`.
 fn ahead(seconds: &str, words: &[&str]) -> anyhow::Result<ExitCode> {
     let [program, words @ ..] = words else {
         bail!("no program");

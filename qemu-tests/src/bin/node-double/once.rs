@@ -1,4 +1,4 @@
-//! Units that do one thing and end: their programs are started as the image's unit files say.
+//! Runs oneshot units, using the commands in the image's real unit files.
 
 use std::fs::File;
 use std::process::Stdio;
@@ -24,13 +24,13 @@ const UNITS: [(&str, &str); 3] = [
     ),
 ];
 
-/// The file of such a unit.
+/// Returns the unit file if `unit` is a known oneshot unit.
 pub(crate) fn file(unit: &str) -> Option<&'static str> {
     let known = UNITS.iter().find(|(name, _)| *name == unit);
     known.map(|(_, file)| *file)
 }
 
-/// Runs it to its end: the job's result.
+/// Runs the unit to completion and returns the systemd job result.
 pub(crate) async fn run(units: &Units, unit: &str, file: &str) -> &'static str {
     units.change(unit, |unit| {
         (unit.active, unit.sub) = ("activating", "start")
@@ -56,7 +56,7 @@ async fn start(unit: &str, file: &str) -> anyhow::Result<()> {
         Some(path) => std::fs::read_to_string(path).with_context(|| path.to_owned())?,
         None => String::new(),
     };
-    let mut line = setting("ExecStart=").context("no program")?.to_owned();
+    let mut line = setting("ExecStart=").context("the unit has no ExecStart")?.to_owned();
     for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
         line = line.replace(&format!("${{{name}}}"), value);
         line = line.replace(&format!("${name}"), value);
@@ -78,6 +78,6 @@ async fn start(unit: &str, file: &str) -> anyhow::Result<()> {
         .spawn()?;
     clock::begin(child.id())?;
     let ended = child.wait().await?;
-    ensure!(ended.success(), "it ended: {ended}");
+    ensure!(ended.success(), "the unit failed: {ended}");
     Ok(())
 }

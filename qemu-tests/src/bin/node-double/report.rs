@@ -1,5 +1,5 @@
-//! kubelet.service, its half that tells the cluster of the node: registers it, keeps it Ready for as
-//! long as there is a pod network, and lets go of pods that are to leave.
+//! Mocks the part of `kubelet.service` that talks to the API server. It registers the node, reports
+//! it as Ready while a CNI config exists, and completes the deletion of terminating pods.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -20,13 +20,13 @@ const NETWORKS: &str = "/etc/cni/net.d";
 
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How often kubelet renews its lease and its node.
+/// How often the kubelet renews its lease and updates the node status.
 const BEAT: Duration = Duration::from_secs(10);
 
-/// How long a played pod takes.
+/// How long a simulated pod takes to become Ready.
 const STARTS: Duration = Duration::from_secs(15);
 
-/// Runs for as long as the node does.
+/// Runs until the node goes down.
 pub(crate) async fn run(units: Units) {
     let mut turn = tokio::time::interval(LOOK);
     turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -50,7 +50,7 @@ pub(crate) async fn run(units: Units) {
     }
 }
 
-/// What was told last, and when.
+/// The time and the readiness of the last status update.
 type Last = Option<(Instant, bool)>;
 
 async fn beat(door: &mut Option<Door>, last: &mut Last) -> anyhow::Result<()> {
@@ -80,7 +80,8 @@ async fn beat(door: &mut Option<Door>, last: &mut Last) -> anyhow::Result<()> {
     node.let_go(door).await
 }
 
-/// A worker's kubelet writes it, of the one that it would join with and its own certificate.
+/// Writes the kubeconfig as a worker's kubelet does: from the bootstrap kubeconfig and its own
+/// client certificate.
 fn own_kubeconfig() -> anyhow::Result<()> {
     let mut kubeconfig: Value = serde_saphyr::from_str(&std::fs::read_to_string(BOOTSTRAP)?)?;
     kubeconfig["users"][0]["user"] =
@@ -98,7 +99,8 @@ struct Node {
     taints: Vec<Value>,
 }
 
-/// What the kubelet says that would be started with these variables, where a story plays images. It stays for the boot.
+/// In tests that simulate OS images, returns the version of the kubelet binary that these
+/// environment variables select. The result is cached until the next boot.
 fn version(variables: &str) -> &'static str {
     static SAID: OnceLock<String> = OnceLock::new();
     SAID.get_or_init(|| {
@@ -121,9 +123,9 @@ fn version(variables: &str) -> &'static str {
 }
 
 impl Node {
-    /// From the flags that kubelet is started with.
+    /// Reads the node's settings from the kubelet's flags.
     fn read() -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(FLAGS).context("kubelet's flags")?;
+        let text = std::fs::read_to_string(FLAGS).context("read the kubelet's flags")?;
         let flag = |name: &str| {
             let name = format!("--{name}=");
             let words = text.split([' ', '"', '\n']);
@@ -136,8 +138,8 @@ impl Node {
             Some(json!({ "key": key, "value": value, "effect": effect }))
         };
         Ok(Self {
-            name: flag("hostname-override").context("no name")?.to_owned(),
-            address: flag("node-ip").context("no address")?.to_owned(),
+            name: flag("hostname-override").context("the kubelet has no --hostname-override flag")?.to_owned(),
+            address: flag("node-ip").context("the kubelet has no --node-ip flag")?.to_owned(),
             version: version(&text),
             taints: taints
                 .flat_map(|all| all.split(','))
@@ -146,7 +148,7 @@ impl Node {
         })
     }
 
-    /// kubelet calls its network ready when there is a configuration of one.
+    /// The kubelet reports its network as ready once a CNI config exists.
     fn has_network(&self) -> bool {
         let is_one = |name: &Path| name.extension().is_some_and(|e| e == "conflist");
         let entries = std::fs::read_dir(NETWORKS).into_iter().flatten().flatten();
@@ -245,7 +247,8 @@ impl Node {
         door.told("PUT", &path, "json", &lease).await
     }
 
-    /// Nothing but static pods runs here: one that is to leave has left.
+    /// Advances simulated pods and deletes terminating pods. Only static pods really run here, so
+    /// there is nothing to stop first.
     async fn let_go(&self, door: &Door) -> anyhow::Result<()> {
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name);
         let (_, pods) = door.ask("GET", &path, "json", &Value::Null).await?;
@@ -267,7 +270,8 @@ impl Node {
     }
 }
 
-/// A pod with the label `played` is Ready some time after it was made.
+/// Marks a pod with the label `played` as Ready once [`POD_START_DELAY`] has passed since its
+/// creation.
 async fn play(door: &Door, pod: &Value) -> anyhow::Result<()> {
     let said = |at: &str| pod.pointer(at).and_then(Value::as_str).unwrap_or_default();
     if said("/metadata/labels/played").is_empty()

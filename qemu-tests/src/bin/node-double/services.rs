@@ -1,5 +1,5 @@
-//! Units that are real programs here: etcd, the load balancer, and who holds the virtual IP with its watcher.
-//! Started again when they end, as their unit files say.
+//! Runs the units that are real processes on a namespace node: etcd, haproxy, keepalived and its
+//! readiness checker. They are restarted when they exit, as their unit files specify.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,11 +25,11 @@ struct Service {
     environment: Option<&'static str>,
     folder: &'static str,
     reload: Signal,
-    /// Starts and ends with this one.
+    /// A unit that is started and stopped together with this unit.
     beside: Option<&'static str>,
 }
 
-/// Stands for all words of the variable of that name.
+/// A placeholder that expands to all words of the `ARGUMENTS` environment variable.
 const ARGUMENTS: &str = "$ARGUMENTS";
 
 const SERVICES: [Service; 4] = [
@@ -78,7 +78,7 @@ const SERVICES: [Service; 4] = [
     },
 ];
 
-/// Those that were started, and how to end them.
+/// The started services, each with a channel that stops it.
 #[derive(Clone)]
 pub(crate) struct Services {
     units: Units,
@@ -93,7 +93,7 @@ impl Services {
         }
     }
 
-    /// Carries a job out; `false`: it is none of these.
+    /// Executes a systemd job. Returns `false` if the unit is not one of these services.
     pub(crate) fn job(&self, operation: &str, unit: &str) -> bool {
         let Some(service) = SERVICES.iter().find(|service| service.unit == unit) else {
             return false;
@@ -152,7 +152,8 @@ async fn once(
 ) -> anyhow::Result<()> {
     let mut child = spawn(service)?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    // Told to end between its start and now: it is not anybody's.
+    // The service was stopped while it was starting. Its PID is not recorded yet, so nothing else
+    // would kill it.
     if *told.borrow() {
         child.kill().await?;
         return Ok(());

@@ -1,5 +1,5 @@
-//! A disk with room for two versions, its boot loader, and the units that write to them. A version is its number alone: the agent
-//! stays the same program. Booted machines have the real ones.
+//! Mocks the A/B slots, the boot loader and the units that write to them. A slot holds only a
+//! version number, and the agent binary stays the same. VM tests cover the real components.
 
 use std::path::Path;
 
@@ -7,8 +7,9 @@ use anyhow::Context;
 use qemu_tests::put;
 use serde_json::{Value, json};
 
-/// On the disk, where a story has asked for them: `running`, `other`, `next` while that is ordered, `broken` where that does not start, and
-/// `has-VERSION` with what its os-release says of Kubernetes and etcd.
+/// The directory of the mock slot state, which exists only if a test has set it up. It holds the
+/// files `running`, `other`, `next` (while a switch is pending), `broken` (if the next version must
+/// fail to boot), and `has-VERSION` (the Kubernetes and etcd entries of that version's os-release).
 const SLOTS: &str = "/var/slots";
 
 const RECEIVED: &str = "/var/lib/machined/release/received.json";
@@ -27,7 +28,8 @@ fn read(path: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_slice(&bytes)?)
 }
 
-/// What firmware, boot loader and udev leave for the agent.
+/// Selects the version to boot, and writes the files that the firmware, the boot loader and udev
+/// would leave for the agent.
 pub(crate) fn boot() -> anyhow::Result<()> {
     let Some(mut running) = slot("running") else {
         return Ok(());
@@ -56,7 +58,7 @@ pub(crate) fn boot() -> anyhow::Result<()> {
         ("/run/udev/data/b1:1", ""),
         ("/dev/machined/esp", ""),
     ] {
-        std::fs::create_dir_all(Path::new(path).parent().context("a folder")?)?;
+        std::fs::create_dir_all(Path::new(path).parent().context("the path has no parent directory")?)?;
         put(Path::new(path), text)?;
     }
     std::os::unix::fs::symlink("/sys/block/vda/esp", "/sys/class/block/esp")?;
@@ -71,7 +73,7 @@ fn beside(version: &str) -> anyhow::Result<()> {
     )
 }
 
-/// The work of `machined-release@.service`; none for other units.
+/// Does the work of a `machined-release@.service` instance. Returns `None` for other units.
 pub(crate) fn work(unit: &str) -> Option<anyhow::Result<()>> {
     Some(match unit.strip_prefix("machined-release@")? {
         "write.service" => write(),
@@ -81,7 +83,7 @@ pub(crate) fn work(unit: &str) -> Option<anyhow::Result<()>> {
 }
 
 fn write() -> anyhow::Result<()> {
-    beside(read(RECEIVED)?["version"].as_str().context("no version")?)?;
+    beside(read(RECEIVED)?["version"].as_str().context("the received release has no version")?)?;
     put(
         Path::new("/run/machined/release"),
         &json!({ "step": "prepared", "percent": 100 }).to_string(),
@@ -93,5 +95,5 @@ fn start() -> anyhow::Result<()> {
     let boot = std::fs::read_to_string("/run/boot_id")?;
     let trial = json!({ "version": 1, "number": 1, "from": slot("running"), "to": to, "boot": boot.trim() });
     put(Path::new(TRIAL), &trial.to_string())?;
-    set("next", to.as_str().context("no version")?)
+    set("next", to.as_str().context("the release request has no version")?)
 }

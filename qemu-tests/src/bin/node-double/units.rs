@@ -1,4 +1,4 @@
-//! What the manager knows of its units.
+//! The state of the mock systemd's units.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,8 +9,9 @@ pub(crate) const AGENT: &str = "machined.service";
 pub(crate) const KUBELET: &str = "kubelet.service";
 pub(crate) const FIREWALL: &str = "machined-firewall.service";
 
-/// The units of the image that matter to the agent, and whether they run at boot. One that is only
-/// told of its files does nothing here: the harness sets addresses, and nobody sets the host's kernel.
+/// The image's units that the agent uses, and whether each is active at boot. Units that only apply
+/// config files do nothing here: the harness sets the addresses, and the host's kernel settings are
+/// never changed.
 const KNOWN: [(&str, bool); 23] = [
     (AGENT, true),
     (KUBELET, false),
@@ -96,7 +97,7 @@ impl Units {
         self.get(name).is_some_and(|unit| unit.active == "active")
     }
 
-    /// The end of a start, restart or reload.
+    /// Marks a unit as running after a start, restart or reload.
     pub(crate) fn runs(&self, name: &str) {
         self.change(name, |unit| {
             (unit.active, unit.sub, unit.result) = ("active", "running", "success");
@@ -105,7 +106,7 @@ impl Units {
 
     pub(crate) fn signal(&self, name: &str, signal: Signal) {
         if let Some(pid) = self.get(name).and_then(|unit| unit.pid) {
-            // One that has just ended is as the sender wants it.
+            // Ignore the error if the process has just exited.
             let _ = kill_process(pid, signal);
         }
     }
@@ -118,7 +119,7 @@ impl Units {
         self.down.borrow().is_some()
     }
 
-    /// Returns when the node is told to go down.
+    /// Waits until a shutdown or reboot is requested.
     pub(crate) async fn down(&self) -> Down {
         let mut told = self.down.subscribe();
         loop {
