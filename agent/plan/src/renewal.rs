@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn staged_or_failed_version_does_not_count() {
         let version = |minor: u8| format!("1.{minor}.0").parse::<Version>().unwrap();
-        // The disk has 1.1.0 and 1.2.0, and its floor is 1.1.0.
+        // The disk has 1.1.0 and 1.2.0, and its minimum allowed version is 1.1.0.
         for (holds, kept, staged, medium, downgrade, expected) in [
             (Holds::Damaged, None, Some(2), 1, false, Some(true)),
             (Holds::Damaged, Some(1), Some(2), 1, false, Some(true)),

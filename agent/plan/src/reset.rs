@@ -247,7 +247,7 @@ mod tests {
         }];
         disks[2].unusable = Some(IN_USE);
         disks[3].usb = true;
-        disks[4].unusable = Some("it is reached over the network");
+        disks[4].unusable = Some("it is a network-attached disk");
         let etcd = DiskSelector {
             serial: Some("etcd".to_owned()),
             ..DiskSelector::default()
@@ -317,9 +317,9 @@ mod tests {
         let expected = [
             "no disk",
             "no disk",
-            "the system's disk",
-            "etcd's data",
-            "over the network",
+            "is the system disk",
+            "holds etcd data",
+            "network-attached",
         ];
         assert_eq!(loss.refused.len(), expected.len(), "{loss:?}");
         for (said, expected) in loss.refused.iter().zip(expected) {
@@ -355,7 +355,7 @@ mod tests {
             storage.disks.iter_mut().for_each(|disk| disk.wwn.clear());
             storage.disks[2].serial = serial.to_owned();
             let loss = asked(&storage, Scope::Everything, "");
-            assert!(loss.refused[0].contains("taken for another"), "{loss:?}");
+            assert!(loss.refused[0].contains("confused with another disk"), "{loss:?}");
             assert!(loss.refused[0].contains("in the hypervisor"), "{loss:?}");
         }
     }
@@ -382,10 +382,10 @@ mod tests {
                 everything
                     .kept
                     .concat()
-                    .contains("serial data), a pod's volume")
+                    .contains("serial data), used as a pod volume")
             );
             let named = asked(&storage, Scope::Everything, "data");
-            assert!(wipes(&named) && named.lost.concat().contains("a pod's volume"));
+            assert!(wipes(&named) && named.lost.concat().contains("used as a pod volume"));
         }
     }
 

@@ -1,7 +1,11 @@
+//! Tests the preflight checks for etcd disaster recovery and their messages.
+
 use super::*;
 use crate::etcd_health::{MemberSeen, MemberStatus};
 use crate::membership::Member;
 
+/// Builds the preflight state of `cp1`. Each row is an etcd member's name and whether the member
+/// responds; `readable` is whether etcd serves reads.
 fn survey(rows: &[(&str, bool)], read: bool) -> Survey {
     let member = |(index, (name, answers)): (usize, &(&str, bool))| MemberSeen {
         member: Member {
@@ -65,13 +69,13 @@ fn nothing_is_recovered_beside_what_lives() {
         (
             &[("cp1", true), ("cp2", true), ("cp3", false)],
             true,
-            Some("of 3 voters 2 answer, and 2 are needed"),
+            Some("2 of 3 voters respond, and a quorum needs 2"),
         ),
-        (&[("cp1", true)], true, Some("etcd has its quorum: of 1")),
+        (&[("cp1", true)], true, Some("etcd has a quorum and needs no recovery: 1 of 1")),
         (
             &[("cp1", false), ("cp2", true), ("cp3", false)],
             false,
-            Some("cp2 still answers: of 3 voters 1 answer, and with 2"),
+            Some("still respond (cp2): 1 of 3 voters respond, and etcd recovers automatically once 2"),
         ),
     ] {
         let refused = survey(rows, read).refused(&RecoverySource::Data);
@@ -81,14 +85,14 @@ fn nothing_is_recovered_beside_what_lives() {
             "{refused:?}"
         );
     }
-    // Whoever wants to undo a mistake is told how.
+    // The refusal explains how to undo a mistake by restoring an older snapshot.
     let copy = RecoverySource::Snapshot {
         sha256: "aa".to_owned(),
     };
     let refused = |rows| survey(rows, true).refused(&copy).unwrap();
-    assert!(refused(&[("cp1", true)]).contains("again with --force"));
+    assert!(refused(&[("cp1", true)]).contains("repeat the command with --force"));
     let three = refused(&[("cp1", true), ("cp2", true), ("cp3", true)]);
-    assert!(three.contains("shut every other member down first") && !three.contains("--force"));
+    assert!(three.contains("shut down every other etcd member first") && !three.contains("--force"));
     let alone = Survey {
         endpoint_answers: true,
         ..survey(&[], false)
@@ -97,7 +101,7 @@ fn nothing_is_recovered_beside_what_lives() {
         alone
             .refused(&RecoverySource::Data)
             .unwrap()
-            .contains("second one")
+            .contains("second cluster")
     );
 }
 
@@ -113,7 +117,7 @@ fn what_cannot_be_is_forbidden_and_what_can_be_is_explained() {
         wiped
             .forbidden(&RecoverySource::Data)
             .unwrap()
-            .contains("no data")
+            .contains("no data on this machine")
     );
     let of = |order: &str| RecoverySource::Aside {
         order: order.to_owned(),
@@ -125,7 +129,7 @@ fn what_cannot_be_is_forbidden_and_what_can_be_is_explained() {
     assert_eq!(twice.forbidden(&of("leave-7")), None);
     let unknown = twice.forbidden(&of("../leave-7")).unwrap();
     assert!(
-        unknown.contains("there is: leave-7, recover-8"),
+        unknown.contains("available: leave-7, recover-8"),
         "{unknown}"
     );
     assert!(
@@ -147,10 +151,10 @@ fn what_cannot_be_is_forbidden_and_what_can_be_is_explained() {
     assert!(bootstrapping.forbidden(&RecoverySource::Data).is_some());
     let text = lost.explained(&RecoverySource::Data).join("\n");
     for words in [
-        "member cp1 (this machine) answers",
-        "member cp2 does not answer: silent",
-        "of those that answer cp1 has come furthest",
-        "cp2, cp3 must not come back as before",
+        "member cp1 (this machine) responds",
+        "member cp2 is not responding: silent",
+        "cp1 has the most recent data of the etcd members that respond",
+        "cp2, cp3 must not restart with the old etcd data",
         "member.before-recover-",
     ] {
         assert!(text.contains(words), "{words}: {text}");

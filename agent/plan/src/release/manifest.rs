@@ -299,13 +299,13 @@ pub(super) mod tests {
         );
         assert_eq!(manifest.bytes(), 3 * 4096);
         let again = serde_json::to_value(&manifest).unwrap();
-        assert_eq!(again, sample(), "it is written as it was read");
+        assert_eq!(again, sample(), "the manifest must survive a round trip");
 
         value["format"] = json!(2);
         value["parts"] = json!({ "of": "another kind" });
         let why = read(&value).unwrap_err();
         assert!(
-            why.contains("format 2") && why.contains("in between"),
+            why.contains("format 2") && why.contains("intermediate release"),
             "{why}"
         );
     }
@@ -321,28 +321,28 @@ pub(super) mod tests {
             ("/product", json!("other"), "release of other"),
             ("/architecture", json!("arm64"), "for arm64"),
             ("/version", json!("d025f1"), "three numbers"),
-            ("/floor", json!("12.0.0"), "above its own version"),
-            ("/parts/0/sha256", json!("0a"), "no digest"),
-            ("/parts/0/bytes", json!(0), "no length"),
-            ("/parts/0/name", json!("../usr"), "no name"),
-            ("/parts/1/name", json!("usr"), "twice"),
+            ("/floor", json!("12.0.0"), "higher than the release's own version"),
+            ("/parts/0/sha256", json!("0a"), "invalid SHA-256 digest"),
+            ("/parts/0/bytes", json!(0), "size of zero"),
+            ("/parts/0/name", json!("../usr"), "not a valid name"),
+            ("/parts/1/name", json!("usr"), "duplicate part names"),
             (
                 "/parts/0/to/partition/name",
                 json!("x".repeat(37)),
-                "no partition",
+                "invalid partition type, ID or name",
             ),
-            ("/parts/0/to/partition/id", json!("x"), "no partition"),
-            ("/parts/2/to/file", json!("EFI/../../etc"), "no place"),
-            ("/parts/2/to/file", json!("loader/loader.conf"), "no place"),
+            ("/parts/0/to/partition/id", json!("x"), "invalid partition type, ID or name"),
+            ("/parts/2/to/file", json!("EFI/../../etc"), "invalid path on the EFI system partition"),
+            ("/parts/2/to/file", json!("loader/loader.conf"), "invalid path on the EFI system partition"),
             (
                 "/start/image",
                 json!("EFI/BOOT/BOOTX64.EFI"),
-                "how it is started",
+                "the kernel image is not among the parts",
             ),
             (
                 "/start/arguments",
                 json!("a\nefi /other"),
-                "how it is started",
+                "the kernel arguments contain control characters",
             ),
         ] {
             let why = refused(path, wrong);

@@ -131,11 +131,11 @@ mod tests {
         };
         let found = refusals(&manifest, &none_of_it).join("\n");
         for told in [
-            "from outside",
-            "1.1.5 has yet",
-            "older than 2.0.0",
-            "in between",
-            "has Kubernetes v1.37, and this machine runs v1.36",
+            "boots its kernel from a hypervisor, PXE or an installer image",
+            "1.1.5 has not passed its health checks",
+            "older than the minimum allowed version 2.0.0",
+            "intermediate release",
+            "bundles Kubernetes v1.37, but this machine runs v1.36",
             "MB are free",
         ] {
             assert!(found.contains(told), "{told} in {found}");
@@ -146,7 +146,7 @@ mod tests {
         };
         assert_eq!(
             refusals(&manifest, &same),
-            ["version 1.2.0 runs here already"]
+            ["this machine already runs version 1.2.0"]
         );
     }
 }

@@ -81,7 +81,7 @@ mod tests {
             (["A", "", ""], vec!["A", "identity"]),
             (["A", "B", ""], vec!["A", "B", "identity"]),
             (["B", "", "A"], vec!["B", "A", "identity"]),
-            // A first key, before it is used.
+            // The cluster's first key has been distributed but does not encrypt yet.
             (["", "A", ""], vec!["identity", "A"]),
         ] {
             let file = encryption(&keys(held)).unwrap();
@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(places[0], "/etc/kubernetes/pki/encryption.yaml");
         places.sort();
         places.dedup();
-        assert_eq!(places.len(), 4, "another set of keys makes another pod");
+        assert_eq!(places.len(), 4, "each key set needs its own path, so that the API server pod changes");
         assert_eq!(encryption(&EncryptionKeys::default()), None);
     }
 }

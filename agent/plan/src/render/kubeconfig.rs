@@ -140,7 +140,7 @@ mod tests {
             &token,
         ));
         let user = config["users"][0]["user"].as_object().unwrap();
-        // All digits and a dot: it must stay text.
+        // The token looks like a number, but must be parsed as a string.
         assert_eq!(user["token"], "000000.0000000000000000");
         assert_eq!(user.len(), 1);
         assert_eq!(config["current-context"], "tls-bootstrap-token-user@demo");

@@ -267,7 +267,7 @@ mod tests {
             assert_eq!(files[0].path, CONFIG);
             text.contains("\nserverTLSBootstrap: true\n")
         };
-        assert!(!asks(""), "as kubeadm's kubelets");
+        assert!(!asks(""), "the default must match kubeadm's");
         let word = "  kubelet: {extraConfig: {serverTLSBootstrap: true}}\n";
         assert!(asks(word));
     }

@@ -178,7 +178,7 @@ pub(super) fn line(text: &mut String, key: &str, value: impl std::fmt::Display) 
 
 #[cfg(test)]
 mod tests {
-    /// What the image has for machines without a config.
+    /// The image's default network file, which applies to machines without a config.
     const WITHOUT: &str =
         include_str!("../../../../image/tree/usr/lib/systemd/network/89-default.network");
 

@@ -107,7 +107,7 @@ mod tests {
         let networking = "networking: {podSubnet: \"10.1.0.0/22,fd00:1::/62\", serviceSubnet: \"10.96.0.0/16,fd00:2::/112\"}";
         let config = machine_config::read(format!("{DOCUMENT}  {networking}\n").as_bytes());
         let config = config.unwrap().config;
-        // One has a subnet of another length, of before.
+        // One node already has a subnet with a different prefix length.
         let mut taken = vec!["10.1.1.128/25".parse().unwrap()];
         let mut given = Vec::new();
         while let Some(next) = next_pod_cidrs(&config, &taken) {
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn the_lowest_subnet_of_each_family_is_the_first() {
         for (cluster, expected) in [
-            // Services inside the pods' range keep their part.
+            // A service subnet inside the pod subnet is skipped.
             (
                 "networking: {podSubnet: 10.96.0.0/12, serviceSubnet: 10.96.0.0/20}",
                 Some(vec!["10.96.16.0/24"]),

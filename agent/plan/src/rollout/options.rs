@@ -198,7 +198,7 @@ mod tests {
         };
         assert_eq!(
             none.problems(),
-            ["--budget-timeout is 0s, and takes 1s to 1d"]
+            ["--budget-timeout is 0s, but must be between 1s and 1d"]
         );
     }
 }

@@ -1,3 +1,5 @@
+//! Tests the rollout planner against a simulated cluster.
+
 mod machine;
 mod minors;
 mod world;
@@ -50,15 +52,15 @@ fn two_hundred_machines_go_by_one_order_and_never_more_than_the_bound_are_away()
             if world.record.phase == Phase::Stopped {
                 let ordered = world.ordered.len();
                 world.pass(600);
-                assert_eq!(world.ordered.len(), ordered, "it has stopped");
+                assert_eq!(world.ordered.len(), ordered, "a stopped rollout must not start upgrades");
                 world.steer(GO_ON).unwrap();
                 stops += 1;
             }
         }
         assert!((1..=10).contains(&stops), "{stops}");
-        assert_eq!(world.most_away, 8, "the bound is used");
+        assert_eq!(world.most_away, 8, "the rollout must reach max unavailable");
         assert!(
-            world.record.message.starts_with("w2, w101, w195 will go"),
+            world.record.message.starts_with("waiting for these workers to be reachable and healthy before upgrading them: w2, w101, w195"),
             "{}",
             world.record.message
         );
@@ -119,7 +121,7 @@ fn whatever_happens_to_leaders_and_machines_it_ends_with_each_restarted_once() {
                 2 => world.steer(Steer::Pause).unwrap(),
                 3 => world.gates = Err("volumes/a: .status.robustness is \"degraded\"".to_owned()),
                 4 => world.any().report.generation += 1,
-                5 => world.any().call_off(now, "ann has asked for that"),
+                5 => world.any().call_off(now, "ann requested the cancellation"),
                 6..20 => world.gates = Ok(()),
                 20..30 => world.steer(RETRY).unwrap(),
                 _ => {}
@@ -160,7 +162,7 @@ fn a_site_loses_its_power_at_any_moment_and_nobody_falls_back() {
                 .filter(|one| one.state == State::Failed);
             assert!(
                 failed.clone().all(|one| one.name == late),
-                "hours without a leader count against nobody: {:#?}",
+                "time without a leader must not count toward a machine's timeout: {:#?}",
                 world.record
             );
             world.pass(600);
@@ -169,7 +171,7 @@ fn a_site_loses_its_power_at_any_moment_and_nobody_falls_back() {
                     world
                         .record
                         .message
-                        .starts_with(&format!("{late}: after 30m it does not answer")),
+                        .starts_with(&format!("{late}: timed out after 30m: the machine is not responding")),
                     "{}",
                     world.record.message
                 );
@@ -204,7 +206,7 @@ fn a_version_that_falls_back_is_begun_nowhere_else_until_a_person_says_so() {
     world.until_it_is(Phase::Stopped);
     assert_eq!(
         world.record.message,
-        "cp1: it went back to 1.1.0: kubelet.service does not run"
+        "cp1: the machine rolled back to version 1.1.0: kubelet.service is not running"
     );
     world.pass(86_400);
     assert_eq!(world.names(), ["cp1"]);
@@ -212,10 +214,11 @@ fn a_version_that_falls_back_is_begun_nowhere_else_until_a_person_says_so() {
         world
             .steer(GO_ON)
             .unwrap_err()
-            .contains("cannot go on without cp1")
+            .contains("cannot skip a failed control plane or etcd machine (cp1)")
     );
 
-    // The record remembers it where the machine does not, and the machine where the record is lost.
+    // The rollback is detected from the rollout record alone, from the machine's report alone, and
+    // from both.
     let aborted = world.record.clone().steered(Steer::Abort, "ann").unwrap();
     for (machines, before) in [
         (&cluster(0, 3, 4), Some(&aborted)),
@@ -226,7 +229,7 @@ fn a_version_that_falls_back_is_begun_nowhere_else_until_a_person_says_so() {
         assert_eq!(
             refused,
             [
-                "cp1: version 1.2.0 has fallen back there: kubelet.service does not run; --retry begins it all the same"
+                "cp1: an earlier upgrade to version 1.2.0 was rolled back: kubelet.service is not running; pass --retry to try it again"
             ]
         );
         begin(
@@ -267,22 +270,22 @@ fn what_stops_it_is_named() {
     for (sick, told, restarted) in [
         (
             Sickness::Config,
-            "w2: version 1.2.0 does not take this machine's config",
+            "w2: version 1.2.0 does not accept this machine's config",
             0,
         ),
         (
             Sickness::Budget,
-            "w2: its upgrade was called off: the disruption budget web needs 2 healthy pods",
+            "w2: the machine's upgrade was cancelled: the disruption budget web needs 2 healthy pods",
             4,
         ),
         (
             Sickness::StaysDark,
-            "w2: after 30m it does not answer: no route to host",
+            "w2: timed out after 30m: the machine is not responding: no route to host",
             5,
         ),
         (
             Sickness::NeverReady,
-            "w2: after 30m the node is not Ready",
+            "w2: timed out after 30m: the node is not Ready",
             5,
         ),
     ] {
@@ -297,7 +300,7 @@ fn what_stops_it_is_named() {
         );
         world.steer(GO_ON).unwrap();
         world.until_it_is(Phase::Done);
-        assert_eq!(world.record.message, "without w2");
+        assert_eq!(world.record.message, "skipped machines: w2");
     }
 }
 
@@ -326,7 +329,7 @@ fn a_machine_that_gets_sick_later_keeps_its_place() {
     world.until(|world| world.state("w2") == "proving");
     world.machine("w1").life = Life::Up { from: u64::MAX };
     world.until_it_is(Phase::Stopped);
-    assert_eq!(world.record.message, "w1: after 30m the node is not Ready");
+    assert_eq!(world.record.message, "w1: timed out after 30m: the node is not Ready");
     assert_eq!(world.names().last(), Some(&"w2"));
     world.machine("w1").life = Life::Up { from: 0 };
     world.pass(600);
@@ -353,7 +356,7 @@ fn gates_hours_and_a_missing_control_plane_hold_it_for_as_long_as_they_last() {
     world.pass(86_400);
     assert_eq!(
         stands(&world),
-        "outside-hours: machines begin only Wed 22:00-06:00 UTC"
+        "outside-hours: waiting for a maintenance window: Wed 22:00-06:00 UTC"
     );
     assert!(
         world
@@ -369,7 +372,7 @@ fn gates_hours_and_a_missing_control_plane_hold_it_for_as_long_as_they_last() {
     world.pass(3000);
     assert_eq!(
         stands(&world),
-        "held: cp3: it does not answer: no route to host"
+        "held: cp3: the machine is not responding: no route to host"
     );
     assert_eq!(world.names(), [""; 0]);
     world.until_it_is(Phase::Done);
@@ -413,7 +416,7 @@ fn a_pause_lets_machines_finish_and_an_abort_calls_their_drains_off() {
             .record
             .stands()
             .unwrap()
-            .contains("still waits for w1")
+            .contains("still waiting for these machines to finish upgrading: w1")
     );
     world.pass(20);
     assert_eq!(
@@ -424,7 +427,7 @@ fn a_pause_lets_machines_finish_and_an_abort_calls_their_drains_off() {
         (world.machine("w1").report.running, world.state("w1")),
         (old(), "prepared")
     );
-    assert!(world.steer(GO_ON).unwrap_err().contains("is aborted"));
+    assert!(world.steer(GO_ON).unwrap_err().contains("is already aborted"));
 }
 
 #[test]
@@ -439,7 +442,7 @@ fn machines_that_join_go_too_unless_they_are_newer_and_those_that_leave_are_not_
     world.until_it_is(Phase::Done);
     assert_eq!(
         (world.state("w5"), world.record.message.as_str()),
-        ("done", "without cp2, w6")
+        ("done", "skipped machines: cp2, w6")
     );
 }
 
@@ -481,10 +484,10 @@ fn all_that_speaks_against_an_order_is_said_at_once() {
     assert_eq!(
         refused.unwrap_err(),
         [
-            "the rollout of 1.2.0 is running: wait for it, or end it with machinectl rollout abort",
-            "--except takes workers of this cluster, and \"cp2\" is none",
-            "cp3: it does not answer, and no other machine goes without it: no route to host",
-            "w2, w3, w4, w5 and 195 more: it runs 1.3.0, a later version than 1.2.0: --downgrade takes it back",
+            "the rollout of 1.2.0 is running: wait for it to finish, or end it with machinectl rollout abort",
+            "--except accepts only workers of this cluster, and \"cp2\" is not one of them",
+            "cp3: the machine is not responding, and no upgrade can start while a control plane or etcd machine is down: no route to host",
+            "w2, w3, w4, w5 and 195 more: the machine runs version 1.3.0, which is newer than 1.2.0: pass --downgrade to downgrade it",
         ]
     );
 }
@@ -497,7 +500,7 @@ fn the_largest_record_fits_into_a_config_map_and_one_look_asks_few() {
         .flat_map(|look| record.to_ask(look))
         .map(|one| &one.name)
         .collect();
-    assert_eq!(asked.len(), 1000, "each has its turn");
+    assert_eq!(asked.len(), 1000, "every machine must be queried in some pass");
     for one in &mut record.machines {
         one.name = "n".repeat(253);
         one.say(&"ä\n".repeat(5000));
@@ -505,7 +508,7 @@ fn the_largest_record_fits_into_a_config_map_and_one_look_asks_few() {
     assert!(serde_json::to_string(&record).unwrap().len() < 1 << 20);
     assert!(
         begin(&cluster(0, 3, 998), order(Options::default()), None).unwrap_err()[0]
-            .contains("takes 1000")
+            .contains("supports at most 1000")
     );
 }
 
@@ -521,11 +524,11 @@ fn a_record_of_format_1_is_read_for_ever() {
     assert!(
         Rollout::read(r#"{"format":3}"#)
             .unwrap_err()
-            .contains("later release")
+            .contains("newer release")
     );
     assert!(
         Rollout::read(r#"{"format":1}"#)
             .unwrap_err()
-            .contains("damaged")
+            .contains("corrupt")
     );
 }

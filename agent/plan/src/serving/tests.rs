@@ -1,3 +1,5 @@
+//! Tests which certificate signing requests (CSRs) for kubelet serving certificates are approved.
+
 use std::time::UNIX_EPOCH;
 
 use super::*;
@@ -12,7 +14,7 @@ const DOCUMENT: &str =
     include_str!("../../../config/tests/documents/accepted/controlplane-with-secrets.yaml");
 const NOW: i64 = 1_800_000_000;
 
-/// A control plane with a virtual IP, and a name that its API server is called by.
+/// Returns the desired state of a control plane with a virtual IP and an extra API server SAN.
 fn desired() -> Desired {
     let words = "cluster:\n  virtualIP: {address: 10.0.2.100, routerID: 7}\n  \
         apiServer: {certSANs: [api.example.org]}\n";
@@ -44,7 +46,7 @@ fn peer(name: &str, control_plane: bool, words: &[&str]) -> PeerSeen {
     }
 }
 
-/// The nodes that are there, w1 first.
+/// The cluster's nodes: this control plane and its peers, of which w1 is the first.
 struct Seen {
     desired: Desired,
     own: NodeSeen,
@@ -71,7 +73,7 @@ impl Seen {
         }
     }
 
-    /// w1 says of itself.
+    /// Sets the names and addresses that w1 reports in its Node status.
     fn says(mut self, words: &[&str]) -> Self {
         self.peers[0].known_by = known_by(words);
         self
@@ -137,7 +139,7 @@ fn a_node_is_given_its_own_names() {
         ("w1", &["w1.example.org"]),
         ("w1", &["W1.example.org"]),
         ("cp2", &["cp2", "10.0.2.18"]),
-        // What is kept from others is this machine's own.
+        // This machine may request its own address, which is reserved against other nodes.
         (&name, &[&name, "10.0.2.15"]),
     ] {
         let judged = seen.judged(&asking(node, words));
@@ -154,58 +156,58 @@ fn anything_else_is_left_alone_for_good() {
     let table: [(Change, &str); 18] = [
         (
             |r| r.username = "alice".to_owned(),
-            "its requester is no node",
+            "the certificate requester is not a node",
         ),
-        (|r| r.username = USER.to_owned(), "its requester is no node"),
-        (|r| r.groups.clear(), "its requester is no node"),
-        // Another node's name, in one place or the other.
+        (|r| r.username = USER.to_owned(), "the certificate requester is not a node"),
+        (|r| r.groups.clear(), "the certificate requester is not a node"),
+        // The requester or the subject names another node.
         (
             |r| r.username = "system:node:w2".to_owned(),
-            "its subject is CN system:node:w1, O",
+            "the requested subject is CN system:node:w1, O",
         ),
         (
             |r| asks(r).common_names = vec!["system:node:w2".to_owned()],
-            "its subject is CN system:node:w2, O",
+            "the requested subject is CN system:node:w2, O",
         ),
         (
             |r| asks(r).common_names.push("system:node:w2".to_owned()),
-            "its subject is CN system:node:w1 and system:node:w2, O",
+            "the requested subject is CN system:node:w1 and system:node:w2, O",
         ),
         (
             |r| asks(r).organizations.push("system:masters".to_owned()),
-            "its subject is CN system:node:w1, O system:nodes and system:masters",
+            "the requested subject is CN system:node:w1, O system:nodes and system:masters",
         ),
         (
             |r| asks(r).organizations.clear(),
-            "its subject is CN system:node:w1, O ,",
+            "the requested subject is CN system:node:w1, O ,",
         ),
         (
             |r| r.usages.push("client auth".to_owned()),
-            "it is to be used for client auth",
+            "the requested key usage is not allowed: client auth",
         ),
         (
             |r| drop(r.usages.remove(2)),
-            "it is not to be used for server auth",
+            "the request lacks a required key usage: server auth",
         ),
         (
             |r| drop(r.usages.remove(0)),
-            "it is not to be used for digital signature",
+            "the request lacks a required key usage: digital signature",
         ),
         (
             |r| *asks(r) = asks(&mut asking("w1", &[])).clone(),
-            "it asks for no name and no address",
+            "the request contains no DNS name and no IP address",
         ),
         (|r| r.asks = Probe::Unreadable("cut".to_owned()), "cut"),
         (
             |r| name(r, "*.example.org"),
-            "*.example.org is no plain name",
+            "the requested name *.example.org is not a plain host name",
         ),
-        (|r| name(r, "w1."), "w1. is no plain name"),
-        (|r| name(r, ""), " is no plain name"),
-        (|r| name(r, "10.0.2.16"), "10.0.2.16 is no plain name"),
-        (|r| name(r, "a\u{1b}[2J\n"), "a [2J  is no plain name"),
+        (|r| name(r, "w1."), "the requested name w1. is not a plain host name"),
+        (|r| name(r, ""), "the requested name  is not a plain host name"),
+        (|r| name(r, "10.0.2.16"), "the requested name 10.0.2.16 is not a plain host name"),
+        (|r| name(r, "a\u{1b}[2J\n"), "the requested name a [2J  is not a plain host name"),
     ];
-    // Whatever the node says of itself.
+    // Invalid names are rejected even if the node reports them in its status.
     let seen = Seen::new().says(&["w1", "10.0.2.16", "fd00::16", "*.example.org", "w1.", ""]);
     for (change, expected) in table {
         let mut request = right();
@@ -219,29 +221,29 @@ fn anything_else_is_left_alone_for_good() {
 #[test]
 fn a_node_is_not_believed_what_is_anothers() {
     let service = "kubernetes.default.svc.cluster.local";
-    // What w1 says of itself, and asks for.
+    // Each row has the names or addresses that w1 both reports and requests.
     for (words, expected) in [
-        (&["kubernetes"][..], "kubernetes is the cluster's own"),
+        (&["kubernetes"][..], "the requested name kubernetes is reserved for the cluster"),
         (
             &["kubernetes.default.svc"],
-            "kubernetes.default.svc is the cluster's own",
+            "the requested name kubernetes.default.svc is reserved for the cluster",
         ),
-        (&[service], "kubernetes.default.svc.cluster.local is the"),
-        (&["hook.apps.svc"], "hook.apps.svc is the cluster's own"),
-        (&["api.example.org"], "api.example.org is the cluster's own"),
-        (&["API.example.ORG"], "API.example.ORG is the cluster's own"),
-        (&["localhost"], "localhost is the cluster's own"),
-        (&["10.0.2.100"], "10.0.2.100 is the cluster's own"),
-        (&["10.96.0.1"], "10.96.0.1 is the cluster's own"),
-        (&["10.111.0.9"], "10.111.0.9 is the cluster's own"),
-        (&["10.244.3.9"], "10.244.3.9 is the cluster's own"),
-        (&["127.0.0.1"], "127.0.0.1 is the cluster's own"),
-        (&["::1"], "::1 is the cluster's own"),
-        (&["10.0.2.15"], "10.0.2.15 is the cluster's own"),
-        (&["10.0.2.17"], "10.0.2.17 is node w2's too"),
-        (&["10.0.2.18"], "10.0.2.18 is node cp2's too"),
-        (&["w2"], "w2 is node w2's too"),
-        (&["cp2"], "cp2 is node cp2's too"),
+        (&[service], "the requested name kubernetes.default.svc.cluster.local is reserved"),
+        (&["hook.apps.svc"], "the requested name hook.apps.svc is reserved for the cluster"),
+        (&["api.example.org"], "the requested name api.example.org is reserved for the cluster"),
+        (&["API.example.ORG"], "the requested name API.example.ORG is reserved for the cluster"),
+        (&["localhost"], "the requested name localhost is reserved for the cluster"),
+        (&["10.0.2.100"], "the requested address 10.0.2.100 is reserved for the cluster"),
+        (&["10.96.0.1"], "the requested address 10.96.0.1 is reserved for the cluster"),
+        (&["10.111.0.9"], "the requested address 10.111.0.9 is reserved for the cluster"),
+        (&["10.244.3.9"], "the requested address 10.244.3.9 is reserved for the cluster"),
+        (&["127.0.0.1"], "the requested address 127.0.0.1 is reserved for the cluster"),
+        (&["::1"], "the requested address ::1 is reserved for the cluster"),
+        (&["10.0.2.15"], "the requested address 10.0.2.15 is reserved for the cluster"),
+        (&["10.0.2.17"], "the requested address 10.0.2.17 also belongs to node w2"),
+        (&["10.0.2.18"], "the requested address 10.0.2.18 also belongs to node cp2"),
+        (&["w2"], "the requested name w2 also belongs to node w2"),
+        (&["cp2"], "the requested name cp2 also belongs to node cp2"),
     ] {
         let small: Vec<_> = words.iter().map(|word| word.to_lowercase()).collect();
         let small: Vec<_> = small.iter().map(String::as_str).collect();
@@ -249,9 +251,9 @@ fn a_node_is_not_believed_what_is_anothers() {
         let left = seen.judged(&asking("w1", words)).unwrap_err();
         assert!(left.why.starts_with(expected), "{words:?}: {}", left.why);
         let unsaid = Seen::new().judged(&asking("w1", words)).unwrap_err();
-        assert!(unsaid.why.contains(" of that node"), "{}", unsaid.why);
+        assert!(unsaid.why.contains("does not belong to the requesting node"), "{}", unsaid.why);
     }
-    // Who joins chooses his node's name.
+    // A joining machine chooses its own node name, so it could choose a reserved name.
     for name in [
         "kubernetes",
         "kubernetes.default.svc",
@@ -261,25 +263,26 @@ fn a_node_is_not_believed_what_is_anothers() {
         let mut seen = Seen::new();
         seen.peers.push(peer(name, false, &[name]));
         let left = seen.judged(&asking(name, &[name])).unwrap_err();
-        assert!(left.why.ends_with("is the cluster's own"), "{}", left.why);
+        assert!(left.why.ends_with("is reserved for the cluster"), "{}", left.why);
     }
 }
 
 #[test]
 fn a_node_keeps_its_name_and_a_control_plane_all_it_has_whatever_others_say() {
-    // w2 says that it is w1 and cp2.
+    // w2 claims the names and addresses of w1 and cp2.
     let mut seen = Seen::new();
     seen.peers[1].known_by = known_by(&["w1", "w1.example.org", "cp2", "10.0.2.16", "10.0.2.18"]);
     assert!(seen.judged(&asking("w1", &["w1"])).is_ok());
     assert!(seen.judged(&asking("cp2", &["cp2", "10.0.2.18"])).is_ok());
     for (words, expected) in [
-        (["10.0.2.16"], "10.0.2.16 is node w2's too"),
-        (["w1.example.org"], "w1.example.org is node w2's too"),
+        (["10.0.2.16"], "the requested address 10.0.2.16 also belongs to node w2"),
+        (["w1.example.org"], "the requested name w1.example.org also belongs to node w2"),
     ] {
         let left = seen.judged(&asking("w1", &words)).unwrap_err();
         assert_eq!(left.why, expected);
     }
-    // Who has a control plane's name, by a token, is not the cluster because of it.
+    // A bootstrap token is enough to register under a control plane's name, so that name gives no
+    // right to the cluster's reserved names.
     for words in [
         "kubernetes.default.svc",
         "localhost",
@@ -296,12 +299,12 @@ fn a_node_keeps_its_name_and_a_control_plane_all_it_has_whatever_others_say() {
             .unwrap();
         known.known_by = known_by(&["cp2", words]);
         let left = seen.judged(&asking("cp2", &[words])).unwrap_err();
-        assert!(left.why.ends_with("is the cluster's own"), "{}", left.why);
+        assert!(left.why.ends_with("is reserved for the cluster"), "{}", left.why);
     }
-    // A worker that took a name which a control plane has.
+    // A worker has registered under a name that belongs to a control plane.
     seen.peers[2].known_by = known_by(&["cp2", "w1"]);
     let left = seen.judged(&asking("w1", &["w1"])).unwrap_err();
-    assert_eq!(left.why, "w1 is node cp2's too");
+    assert_eq!(left.why, "the requested name w1 also belongs to node cp2");
 }
 
 fn actions(observed: &Observed, desired: &Desired, now: i64) -> Vec<Action> {
@@ -328,8 +331,8 @@ fn what_is_right_is_approved_and_the_rest_is_said_once() {
     };
     let mut observed = seen.planned(vec![alice, again, early, right()]);
     let all = actions(&observed, &seen.desired, NOW);
-    let said = "leave certificate request csr-1 of alice alone: its requester is no node";
-    let approve = "approve certificate request csr-1: node w1 serves with it";
+    let said = "skip approval of certificate request csr-1 from alice: the certificate requester is not a node";
+    let approve = "approve certificate request csr-1 for the kubelet serving certificate of node w1";
     assert_eq!(words(&all), [approve, said]);
     assert!(matches!(&all[0], Action::ApproveServing { uid, .. } if uid == "1"));
     for action in all {
@@ -343,9 +346,9 @@ fn what_is_right_is_approved_and_the_rest_is_said_once() {
         }
     }
     assert_eq!(words(&actions(&observed, &seen.desired, NOW)), [approve]);
-    // A node that was not there yet may come; when it has not, that is said.
+    // A request from an unknown node is reported only after the node has had time to register.
     let later = actions(&observed, &seen.desired, NOW + 60);
-    let said = "leave certificate request csr-1 of node w9 alone: there is no such node";
+    let said = "skip approval of certificate request csr-1 from node w9: the requesting node does not exist";
     assert_eq!(words(&later), [approve, said]);
 }
 

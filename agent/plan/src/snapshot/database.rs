@@ -284,7 +284,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 #[cfg(test)]
 #[allow(
     clippy::cast_possible_truncation,
-    reason = "small files of a test's own"
+    reason = "the test databases are small"
 )]
 mod tests {
     use super::*;
@@ -328,7 +328,7 @@ mod tests {
     fn change(key: &str, value: &[u8]) -> Vec<u8> {
         let mut message = vec![0x0a, key.len() as u8];
         message.extend(key.as_bytes());
-        // Its revisions, and how often it was changed.
+        // The key's create revision, modification revision and version.
         message.extend([0x10, 0xac, 0x02, 0x18, 0xac, 0x02, 0x20, 1]);
         message.extend([
             0x2a,
@@ -368,7 +368,7 @@ mod tests {
                     (0, &revision(4, b""), b""),
                 ],
             ),
-            // What was there before another change: free by now.
+            // A stale page that another transaction has freed.
             leaf(0, &[(BUCKET, b"key", &[0; 16])]),
         ]
         .concat()
@@ -377,7 +377,7 @@ mod tests {
     fn part(file: &[u8], at: u64, length: usize) -> io::Result<Vec<u8>> {
         let part = file.get(at as usize..at as usize + length);
         part.map(<[u8]>::to_vec)
-            .ok_or_else(|| io::Error::other("cut off"))
+            .ok_or_else(|| io::Error::other("unexpected end of file"))
     }
 
     fn read(file: &[u8]) -> Result<Vec<(String, Option<usize>)>, String> {
@@ -409,7 +409,7 @@ mod tests {
             read(&file).unwrap(),
             expected.map(|(key, length)| (key.to_owned(), length))
         );
-        // The newer of both pages with facts counts, unless it was cut short.
+        // The newer of the two meta pages is used, unless its checksum is wrong.
         assert!(read(&database(7)).is_err());
         let mut cut = database(7);
         cut[SIZE + HEAD + 20] ^= 1;
@@ -443,7 +443,7 @@ mod tests {
         assert!(read(b"no database").is_err() && read(&[]).is_err());
         assert!(read(&file[..SIZE * 6]).is_err());
         let mut round = file.clone();
-        // The second page below the branch is the branch.
+        // Make the branch page its own second child.
         round[SIZE * 4 + HEAD + 24] = 4;
         assert!(read(&round).is_err());
         for at in (0..file.len()).step_by(7) {

@@ -69,7 +69,7 @@ mod tests {
         };
         assert_eq!(decided(&desired, &observed), "Settled");
         desired.etcd.backup_interval = Some(Duration::from_secs(3600));
-        assert_eq!(decided(&desired, &observed), "take a copy of etcd's data");
+        assert_eq!(decided(&desired, &observed), "take an etcd backup");
         let runs = BackupsSeen {
             taking: Runs {
                 last: Some(BackupRun {
@@ -81,12 +81,12 @@ mod tests {
             ..BackupsSeen::default()
         };
         let changes: [(&str, Change); 4] = [
-            ("it goes down", |o, _| o.orders.going_down = true),
-            ("nobody answers", |o, _| {
+            ("the machine is shutting down", |o, _| o.orders.going_down = true),
+            ("no etcd member responds", |o, _| {
                 o.etcd.members = Probe::Unreadable("off".to_owned())
             }),
-            ("one runs", |o, runs| o.etcd.backups = runs),
-            ("it is no member", |o, _| {
+            ("a backup is already running", |o, runs| o.etcd.backups = runs),
+            ("the machine is not an etcd member", |o, _| {
                 o.etcd.members = Probe::Seen(members(&["2 b b 90"]));
             }),
         ];

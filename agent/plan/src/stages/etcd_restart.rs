@@ -79,11 +79,12 @@ mod tests {
     use crate::stages::Stage;
     use crate::stages::maintenance_lock::tests::{changed, desired, maintenance_lock, said, well};
 
-    const KEEP: &str = "keep the maintenance lock, to restart etcd";
+    const KEEP: &str = "renew the maintenance lock, to restart etcd";
     const API_SERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
     const ETCD: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
-    /// One of three whose etcd is to restart, with the lock since so many seconds.
+    /// Returns the state of one of three control planes that must restart etcd and has held the
+    /// maintenance lock for `since` seconds.
     fn restarting(desired: &Desired, since: i64) -> Observed {
         let mut observed = well(desired, 3);
         changed(&mut observed, desired.etcd.start.as_ref());
@@ -109,7 +110,7 @@ mod tests {
             observed.kube.api_server = serves;
             assert_eq!(
                 says(&observed),
-                format!("{NOT_RESTARTED}: the API server ends first / ")
+                format!("{NOT_RESTARTED}: waiting for the local API server to stop / ")
             );
         }
         observed.kube.api_server = Probe::Absent;
@@ -131,7 +132,7 @@ mod tests {
             let observed = without_api_manifest(restarting(&desired, since));
             said(Stage::Etcd, &desired, &observed)
         };
-        assert!(after(119).contains("ends first"), "{}", after(119));
+        assert!(after(119).contains("waiting for the local API server to stop"), "{}", after(119));
         assert_eq!(after(120), format!("{KEEP}, write {ETCD}"));
     }
 

@@ -1,3 +1,6 @@
+//! Tests all stages together against a model of a single machine, and provides that model to the
+//! tests of individual stages.
+
 mod minors;
 mod role;
 mod taken_back;
@@ -22,7 +25,7 @@ pub(super) fn desired() -> Desired {
     desired_with("")
 }
 
-/// With this said of the machine too.
+/// Returns the desired state with `text` added to the config's `machine` section.
 pub(super) fn desired_with(words: &str) -> Desired {
     desired_of(&DOCUMENT.replacen("machine:\n", &format!("machine:\n{words}"), 1))
 }
@@ -49,7 +52,7 @@ pub(super) fn desired_of(document: &str) -> Desired {
     )
 }
 
-/// A fresh machine: units that never ran, no files, no cluster.
+/// Returns the state of a new machine: no unit has run, and there are no files and no cluster.
 pub(super) fn fresh(desired: &Desired) -> Observed {
     let unit = |name: &str| (name.to_owned(), Probe::Seen(UnitSeen::default()));
     let mut observed = Observed::default();
@@ -60,7 +63,7 @@ pub(super) fn fresh(desired: &Desired) -> Observed {
     observed
 }
 
-/// The model's hands: what executing an action would make of a look.
+/// Applies the effect of an action to the observed state, as the real agent would.
 pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Action) {
     match action {
         Action::WriteFile { file } => {
@@ -185,7 +188,7 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
         }
         Action::SetRoutes { add, remove } => {
             let Probe::Seen(routes) = &mut observed.host.routes else {
-                panic!("set unseen")
+                panic!("routes were set before they were observed")
             };
             routes.retain(|have| !remove.contains(have) && !add.iter().any(|a| a.to == have.to));
             routes.extend(add.iter().cloned());
@@ -207,7 +210,7 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
         | Action::RestoreEtcd { .. }
         | Action::PlaceEtcd { .. }
         | Action::SetEtcdAside { .. }
-        | Action::FinishEtcdOrder { .. } => panic!("{action}: this machine is alone"),
+        | Action::FinishEtcdOrder { .. } => panic!("{action}: not supported by the single-machine model"),
         Action::KeepMembership { membership } => {
             observed.etcd.membership = Probe::Seen(membership.clone());
         }
@@ -221,7 +224,7 @@ pub(super) fn execute(desired: &Desired, observed: &mut Observed, action: &Actio
     cluster(desired, observed);
 }
 
-/// What kubelet and the control plane do by themselves once they can.
+/// Simulates what the kubelet and the control plane do automatically once they can run.
 fn cluster(desired: &Desired, observed: &mut Observed) {
     let written = |m: &RenderedFile| observed.has_file(&m.path, &m.digest(), m.mode);
     let active = |name: &str| {
@@ -234,7 +237,7 @@ fn cluster(desired: &Desired, observed: &mut Observed) {
         .iter()
         .chain(&desired.api_server)
         .all(written);
-    // With which certificate is no business of the model.
+    // The model ignores which certificate the controllers' manifests refer to.
     let there = |m: &RenderedFile| observed.host.files.contains_key(&m.path);
     let controlled = desired.controllers.iter().all(there);
     let etcd = !desired.etcd.is_unit || active(crate::desired::ETCD);
@@ -258,7 +261,8 @@ fn at(seconds: i64) -> std::time::SystemTime {
     UNIX_EPOCH + std::time::Duration::from_secs(u64::try_from(seconds).unwrap())
 }
 
-/// Looks and acts until nothing changes; every `lose`th effect does not happen.
+/// Plans and executes until no actions remain. Every `drop_every`th action is lost, along with the
+/// rest of its stage's actions; zero loses none.
 pub(super) fn settle(desired: &Desired, observed: &mut Observed, lose: usize) -> Plan {
     let mut count = 0;
     for _ in 0..200 {
@@ -281,7 +285,7 @@ pub(super) fn settle(desired: &Desired, observed: &mut Observed, lose: usize) ->
             return now;
         }
     }
-    panic!("it never settles: {:?}", plan(desired, observed, NOW));
+    panic!("the plan never converges: {:?}", plan(desired, observed, NOW));
 }
 
 #[test]
@@ -336,7 +340,7 @@ fn what_is_new_has_to_stay_up_before_a_machine_is_well() {
     assert_eq!(ready(0), Verdict::Settled);
     assert_ne!(ready(NOW - 89), Verdict::Settled);
     assert_eq!(ready(NOW - 90), Verdict::Settled);
-    // A clock that was set back does not keep it.
+    // A clock that moved backward does not prolong the wait.
     assert_eq!(ready(NOW + 1), Verdict::Settled);
 }
 
@@ -358,7 +362,7 @@ fn controllers_start_anew_with_a_new_certificate_and_only_then() {
         })
     };
     let before = manifests(&observed);
-    // Not to be read for a moment.
+    // A certificate that is temporarily unreadable causes no restart.
     let kept = observed.host.leaves.clone();
     let unreadable = Probe::Unreadable("busy".to_owned());
     let name = "scheduler.conf".to_owned();
@@ -391,11 +395,11 @@ fn who_goes_down_ends_its_controllers_and_then_its_api_server_and_never_etcd() {
     observed.orders.machine = Some(OpenOrder::default());
     settle(&desired, &mut observed, 0);
     assert_eq!(there(&observed), ["etcd"]);
-    // Once more, and where one step was left out.
+    // Another pass changes nothing.
     settle(&desired, &mut observed, 0);
     assert_eq!(there(&observed), ["etcd"]);
     observed.kube.api_server = Probe::Absent;
-    // It stays after all.
+    // When the operation is cancelled, the manifests are restored.
     observed.orders.machine = None;
     assert!(settle(&desired, &mut observed, 0).settled());
     assert_eq!(there(&observed), all);
@@ -444,12 +448,12 @@ fn what_an_earlier_document_wanted_goes_and_its_readers_are_told() {
         );
         for unit in &less.host {
             let Some(Probe::Seen(seen)) = observed.host.units.get(unit.name) else {
-                panic!("{} is looked at", unit.name)
+                panic!("unit {} was not observed", unit.name)
             };
             assert_eq!(seen.inputs.as_ref(), Some(&unit.inputs), "{}", unit.name);
         }
     }
-    // A reader that never had anything to read is left alone.
+    // A unit that never had a config file is not touched.
     let mut observed = fresh(&less);
     settle(&less, &mut observed, 0);
     let resolved = observed.host.units.get("systemd-resolved.service");
@@ -508,7 +512,7 @@ fn a_stopped_unit_is_started_and_a_restarting_one_left_alone() {
     settle(&desired, &mut observed, 0);
     let set = |observed: &mut Observed, state: &str| {
         let Some(Probe::Seen(unit)) = observed.host.units.get_mut("kubelet.service") else {
-            panic!("kubelet is looked at");
+            panic!("the kubelet unit was not observed");
         };
         unit.active_state = state.to_owned();
     };
@@ -578,7 +582,7 @@ fn routes_follow_the_nodes_and_outlive_an_api_that_is_away() {
         peer("n1", "10.0.2.16", "10.244.1.0/24"),
         peer("n2", "10.0.2.17", "10.244.2.0/24"),
     );
-    // It may not draw other traffic than pods'.
+    // A node must not attract traffic for addresses outside the pod subnet.
     let liar = peer("n3", "10.0.2.18", "10.96.0.0/24");
     observed.kube.peers = Probe::Seen([this, w1.clone(), w2, liar].into());
     for lose in [0, 2] {
@@ -683,18 +687,18 @@ fn a_worker_starts_its_kubelet_when_there_is_a_cluster_to_ask() {
     let end = settle(&desired, &mut observed, 0);
     assert!(
         matches!(end.verdict(Stage::Kubelet), Some(Verdict::Blocked { .. })),
-        "its certificate may come any moment: {end:?}"
+        "the kubelet must wait for its client certificate: {end:?}"
     );
     observed.kube.kubelet_certificate = Probe::Unreadable("port 50000 is closed".to_owned());
     settle(&desired, &mut observed, 0);
-    assert!(started(&observed), "by token");
-    // A certificate that comes after all is a reason to start anew, once.
+    assert!(started(&observed), "the kubelet must fall back to the bootstrap token");
+    // If the certificate arrives later, the kubelet is restarted once.
     observed.kube.kubelet_certificate = Probe::Seen(());
     let now = plan(&desired, &observed, NOW);
     let verdict = now.verdict(Stage::Kubelet);
     assert!(matches!(verdict, Some(Verdict::Act { .. })), "{now:?}");
     settle(&desired, &mut observed, 0);
-    // It runs, and an endpoint that goes away stops nothing.
+    // A running kubelet is not stopped when the endpoint becomes unavailable.
     observed.kube.endpoint = Probe::Absent;
     let end = settle(&desired, &mut observed, 0);
     assert_eq!(end.verdict(Stage::Kubelet), Some(&Verdict::Settled));
@@ -718,13 +722,13 @@ fn a_systemd_that_does_not_answer_is_asked_for_nothing() {
         Some(Verdict::Settled)
     );
     for seen in observed.host.units.values_mut() {
-        *seen = Probe::Unreadable("the bus is away".to_owned());
+        *seen = Probe::Unreadable("D-Bus is unavailable".to_owned());
     }
     for stage in [Stage::Host, Stage::Firewall] {
         let said = verdict(stage, &desired, &observed, NOW);
         let Some(Verdict::Blocked { reason, .. }) = said else {
             panic!("{stage:?}: {said:?}")
         };
-        assert!(reason.contains("the bus is away"), "{reason}");
+        assert!(reason.contains("D-Bus is unavailable"), "{reason}");
     }
 }

@@ -1,4 +1,5 @@
-//! The rules as text; what they do is tried on nftables itself, with the agent.
+//! Tests the text of the rendered firewall rules. The agent's tests check their effect with real
+//! nftables.
 
 use std::net::IpAddr;
 
@@ -48,7 +49,7 @@ fn nodes_are_where_the_document_the_card_and_the_cluster_say() {
     assert_eq!(nodes("", &own), "10.0.2.0/24,10.9.0.1/32,fd00:2::/64");
     let told = "  nodeAddress: {subnets: [10.0.0.0/16, 10.1.0.0/16]}\n";
     assert_eq!(nodes(told, &own), "10.0.0.0/15,10.9.0.1/32,fd00:2::/64");
-    // Whoever may be anywhere is not known by where they are.
+    // A subnet that matches every address does not identify nodes, so it is ignored.
     let anywhere = "  nodeAddress: {subnets: [0.0.0.0/0]}\n";
     assert_eq!(nodes(anywhere, &facts(&[], &[])), "");
 }
@@ -66,7 +67,7 @@ fn a_machine_of_role_etcd_lets_in_members_and_machines_and_nobody_to_kubernetes(
     for of_kubernetes in ["6443", "10250", "th dport", "pods", "masquerade", "4789"] {
         assert!(!rules.contains(of_kubernetes), "{of_kubernetes} in {rules}");
     }
-    // Where members are is nothing to whoever has none.
+    // A worker does not run etcd, so it ignores the addresses of the etcd members.
     let worker = config("worker", "", cluster);
     assert_eq!(join(node_subnets(&worker, &facts(&[], &[]))), "");
 }
@@ -138,7 +139,8 @@ fn who_speaks_of_the_virtual_ip_is_a_control_plane_on_this_link() {
     };
     let heard = at("meta l4proto 112 ip saddr 10.0.2.16 ip ttl 255 accept");
     let others = at("meta l4proto 112 drop");
-    // A forged answer would belong to what this machine itself says.
+    // The VRRP rules come first: conntrack would treat a forged packet as a reply to this machine's
+    // own advertisements.
     assert!(heard < others && others < at("ct state established"));
     assert_eq!(rules.matches("l4proto 112").count(), 2, "{rules}");
 }
@@ -156,8 +158,8 @@ fn entry() -> impl Strategy<Value = (String, u16, u16, Vec<String>)> {
 }
 
 proptest! {
-    /// What a machine can always be reached by is admitted before anything can be refused, whatever a
-    /// document says.
+    /// For any config, the rule that accepts the machine API comes before every rule that can drop
+    /// packets.
     #[test]
     fn the_machine_api_stays_reachable(
         entries in vec(entry(), 0..4),
@@ -190,7 +192,7 @@ proptest! {
         let text = format!("apiVersion: machined/v1\nkind: MachineConfig\nmachine:\n  role: {role}\n  \
             hostname: n1\n{machine}cluster:\n  name: demo\n  id: 0123456789abcdef\n  \
             controlPlaneEndpoint: api.demo.example\n  kubernetesVersion: v1.33.0\n{cluster}");
-        // Entries that admit the same are refused with the document.
+        // Config validation rejects duplicate ingress entries, so those cases are skipped.
         if let Ok(bundle) = machine_config::read(text.as_bytes()) {
             let rules = rules(&bundle.config, &facts(&["10.0.2.15/24"], &["10.0.2.16"]));
             let said: Vec<&str> = rules.lines().map(str::trim).filter(|l| !l.starts_with('#')).collect();
@@ -199,7 +201,7 @@ proptest! {
             let hooks = said.iter().filter(|line| line.starts_with("type filter")).count();
             prop_assert_eq!(hooks, 1, "{}", rules);
             prop_assert_eq!(rules.matches('{').count(), rules.matches('}').count());
-            // A table that is not ours is never named.
+            // The rules never refer to another program's table.
             for line in said.iter().filter(|line| line.contains("table ")) {
                 prop_assert!(line.contains("table inet machined"), "{}", line);
             }

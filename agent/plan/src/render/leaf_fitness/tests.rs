@@ -1,4 +1,4 @@
-//! Each reason for a new leaf, and that nothing else is one.
+//! Tests when a leaf certificate must be reissued and when it is kept.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -34,7 +34,7 @@ fn leaf(lifetime: Duration) -> Leaf {
     }
 }
 
-/// What a certificate made for the leaf now says.
+/// Issues a certificate for `leaf` at time `now` and returns its parsed fields.
 fn issued(leaf: &Leaf, now: i64) -> CertificateFacts {
     let now = UNIX_EPOCH + Duration::from_secs(now.try_into().unwrap());
     let authority = Authority::generate(leaf.authority, now).unwrap();
@@ -61,15 +61,15 @@ fn each_difference_is_a_reason_of_its_own() {
     assert_eq!(why(&|f| f.is_ca = true), Why::IsAuthority);
     assert_eq!(
         why(&|f| f.common_name = "cp2".to_owned()).to_string(),
-        "its common name is \"cp2\""
+        "the existing certificate has the wrong common name \"cp2\""
     );
     assert_eq!(
         why(&|f| f.organizations = vec!["system:masters".to_owned()]).to_string(),
-        "it names the group system:masters"
+        "the existing certificate has the wrong groups: system:masters"
     );
     assert_eq!(
         why(&|f| f.organizations.clear()).to_string(),
-        "it names no group"
+        "the existing certificate has no group (organization)"
     );
     assert_eq!(why(&|f| f.usage = Some(Usage::Server)), Why::Usage);
     assert_eq!(why(&|f| f.usage = None), Why::Usage);
@@ -79,7 +79,7 @@ fn each_difference_is_a_reason_of_its_own() {
     });
     assert_eq!(
         fewer.to_string(),
-        "it does not name localhost, 127.0.0.1, 192.0.2.10"
+        "the existing certificate is not valid for localhost, 127.0.0.1, 192.0.2.10"
     );
 }
 
@@ -122,7 +122,8 @@ fn a_clock_that_was_wrong_by_a_year_is_seen() {
             .to_string()
             .contains("clock")
     );
-    // An hour is as good as a year to who is refused until then; minutes are nobody's.
+    // A certificate that becomes valid in an hour is rejected by peers until then, so it is
+    // reissued too. A few minutes of clock skew are tolerated.
     let ahead = |seconds| leaf.wanted(&issued(&leaf, NOW + seconds), i64::MAX, NOW);
     assert_eq!(ahead(HOUR), Err(Why::Clock));
     assert_eq!(ahead(240), Ok(()));
@@ -132,7 +133,7 @@ fn a_clock_that_was_wrong_by_a_year_is_seen() {
     );
 }
 
-/// Otherwise an authority's last year would see leaves made ever more often.
+/// Otherwise leaf certificates would be reissued more and more often during the CA's last year.
 #[test]
 fn a_leaf_cut_short_by_its_authority_is_kept_until_another_lives_longer() {
     let leaf = leaf(Lifetime::LEAF);
@@ -147,7 +148,8 @@ fn a_leaf_cut_short_by_its_authority_is_kept_until_another_lives_longer() {
         leaf.wanted(&facts, ends, facts.not_after),
         Err(Why::Expired)
     );
-    // The authority got another certificate for the same key: nobody waits until all leaves end in one minute.
+    // The CA certificate was renewed with the same key. Normal renewal resumes, so that the leaf
+    // certificates do not all expire in the same minute.
     let renewed = ends + 3650 * DAY;
     let due = late - 300 + (facts.not_after - late + 300) / 3 * 2;
     assert_eq!(leaf.wanted(&facts, renewed, due - 1), Ok(()));
@@ -155,7 +157,7 @@ fn a_leaf_cut_short_by_its_authority_is_kept_until_another_lives_longer() {
 }
 
 proptest! {
-    /// Whatever the dates, there is an answer.
+    /// The check does not panic for any combination of dates.
     #[test]
     fn any_dates_have_an_answer(not_before: i64, not_after: i64, ends: i64, now: i64) {
         let leaf = leaf(Lifetime::LEAF);

@@ -1,5 +1,5 @@
-//! Which leaves there are, by role and version. Their fields are compared with kubeadm's in
-//! `tests/kubeadm_certs/`.
+//! Tests which leaf certificates a machine gets for each role and Kubernetes version.
+//! `tests/kubeadm_certs/` compares their fields with kubeadm's.
 
 use machine_config::{CaPair, ClusterSecrets, EncryptionKeys};
 use machine_pki::Secret;
@@ -50,7 +50,7 @@ fn a_worker_gets_one_certificate_and_a_token() {
         proxy: None,
         backup_store: None,
         machine_ca: pair(None),
-        // Not even when a document has a key that it should not have.
+        // The CA key must not be written, even if a worker's config wrongly contains it.
         kubernetes_ca: Some(pair(Some(Secret::new("KEY".to_owned())))),
         etcd_ca: Some(pair(None)),
         external_etcd: None,
@@ -183,7 +183,7 @@ fn a_control_planes_kubelet_serves_with_the_clusters_word_unless_it_asks_for_it(
     assert!(leaf.request.dns.contains("n1") && leaf.request.ips.contains(&facts().node_ip));
     let asks = "{extraConfig: {serverTLSBootstrap: true}}";
     assert_eq!(served("controlplane", asks), None);
-    assert_eq!(served("worker", "{}"), None, "it has no authority's key");
+    assert_eq!(served("worker", "{}"), None, "a worker has no CA key");
 }
 
 #[test]

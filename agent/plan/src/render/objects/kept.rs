@@ -142,16 +142,16 @@ mod tests {
         let (then, newer, other) = (applied("a", "1"), applied("a", "2"), applied("b", "2"));
         let (force, ask) = (Fate::Apply { force: true }, Fate::Apply { force: false });
         for (object, now, there, expected) in [
-            // Deleted, with what it served or alone.
+            // The user deleted the object, either together with its workload or alone.
             (&workload, &newer, (false, false), Fate::Leave),
             (&settings, &then, (false, false), Fate::Leave),
             (&settings, &then, (true, false), Fate::Leave),
             (&settings, &then, (false, true), ask),
-            // Changed.
+            // The object exists, and the user may have edited it.
             (&workload, &then, (true, true), Fate::Leave),
             (&workload, &newer, (true, true), force),
             (&settings, &newer, (true, true), ask),
-            // The config says another thing.
+            // The config has changed.
             (&settings, &other, (true, true), force),
             (&workload, &other, (false, false), force),
             (&kept_by_name, &other, (true, true), ask),

@@ -1,3 +1,5 @@
+//! Tests how rollout gates are parsed and evaluated against Kubernetes objects.
+
 use serde_json::json;
 
 use super::*;
@@ -45,7 +47,7 @@ fn what_is_missing_opens_no_gate() {
         ),
         (
             ".status!=faulted",
-            Some("volumes/pvc-1: .status is no single value"),
+            Some("volumes/pvc-1: .status is not a single string, number or boolean"),
         ),
         ("status.copies==2", None),
         ("condition=scheduled", None),
@@ -70,17 +72,17 @@ fn what_is_missing_opens_no_gate() {
 fn what_is_wrong_with_a_gate_is_named() {
     for (text, why) in [
         ("", "one resource"),
-        ("volumes", "what has to hold"),
-        ("volumes .a=b .c=d", "second time"),
-        ("volumes .a=b -n", "lacks its value"),
-        ("volumes .a=b --timeout=5m", "none of"),
-        ("volumes .a=", "lacks a value"),
-        ("volumes --for=.a", "lacks a value"),
-        ("volumes .a[1:2].b=c", "is no field"),
-        ("volumes .a..b=c", "is no field"),
-        ("volumes --none=false .a=b", "none of"),
-        ("volumes -n ../x .a=b", "no name"),
-        ("volumes/ .a=b", "no name"),
+        ("volumes", "no condition or field test"),
+        ("volumes .a=b .c=d", "may be given only once"),
+        ("volumes .a=b -n", "requires a value"),
+        ("volumes .a=b --timeout=5m", "unknown gate option"),
+        ("volumes .a=", "has no value to compare with"),
+        ("volumes --for=.a", "has no value to compare with"),
+        ("volumes .a[1:2].b=c", "is not a valid field path"),
+        ("volumes .a..b=c", "is not a valid field path"),
+        ("volumes --none=false .a=b", "unknown gate option"),
+        ("volumes -n ../x .a=b", "not a valid Kubernetes name"),
+        ("volumes/ .a=b", "not a valid Kubernetes name"),
         ("Secrets/key .data.key=x", "Secrets"),
     ] {
         let told = text.parse::<Gate>().unwrap_err();
@@ -93,7 +95,7 @@ fn state(gate: &str, objects: &[Value]) -> GateState {
     assert_eq!(
         gate.to_string().parse().as_ref(),
         Ok(&gate),
-        "a stored gate is read the same way"
+        "a stored gate must parse back to the same gate"
     );
     for object in objects {
         gate.count(object, &mut tally);

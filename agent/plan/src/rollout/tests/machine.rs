@@ -1,4 +1,5 @@
-//! A simulated machine: what it does with a release and an order, second by second. Its trial is judged by the real terms.
+//! Simulates how a machine stages a release and runs an upgrade over time. Trial boots are
+//! evaluated with the product's real timeouts.
 
 use std::time::Duration;
 
@@ -9,20 +10,20 @@ use crate::judge::{Evidence, Terms, Verdict};
 use crate::minors::{Minors, Part, Raise, Runs};
 use crate::release::Version;
 
-/// What is wrong with one.
+/// A failure that a test injects into a simulated machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sickness {
-    /// The new version fails its trial.
+    /// The new version fails its health checks.
     FallsBack,
-    /// It does not come back from its restart.
+    /// The machine does not come back after its reboot.
     StaysDark,
-    /// The new version is kept, and its node is never Ready.
+    /// The new version passes its health checks, but the node never becomes Ready.
     NeverReady,
-    /// A budget holds one of its pods for ever.
+    /// A PodDisruptionBudget blocks the drain indefinitely.
     Budget,
-    /// The new version does not take its config.
+    /// The new version rejects the machine's config.
     Config,
-    /// Its API server is never ready with a new minor.
+    /// The API server never becomes ready with a new minor version.
     ApiServer,
 }
 
@@ -34,7 +35,7 @@ pub(super) enum Life {
     Trying {
         since: u64,
     },
-    /// Its node is Ready from then on.
+    /// The machine is running, and its node is Ready from time `from`.
     Up {
         from: u64,
     },
@@ -50,14 +51,16 @@ pub(super) struct Simulated {
     pub sick: Option<Sickness>,
     pub life: Life,
     pub report: Report,
-    /// How long its steps take.
+    /// How many seconds a reboot takes. The other steps take a fraction of this time.
     pub pace: u64,
-    /// Whether its next start is a try of the other version.
+    /// Whether the next boot is a trial boot of the new version.
     pub tries: bool,
-    /// It was ordered, is not well again, and no person has said to go on.
+    /// Whether the machine counts as unavailable: its upgrade was requested, it is not healthy
+    /// again, and the operator has not resumed the rollout past it.
     pub taken: bool,
     pub restarts: u32,
-    /// What it is being raised to, and when that answers; a kubelet does at its next start.
+    /// The minor version upgrade in progress and the time at which the component responds. A
+    /// kubelet responds after the next boot instead.
     pub raising: Option<(Raise, u64)>,
 }
 
@@ -135,20 +138,20 @@ impl Simulated {
     pub fn prepare(&mut self, generation: u64) -> Answer {
         match self.life {
             _ if self.sick == Some(Sickness::Config) => {
-                Answer::Refused("version 1.2.0 does not take this machine's config".to_owned())
+                Answer::Refused("version 1.2.0 does not accept this machine's config".to_owned())
             }
             Life::Up { .. } if self.report.running != new() => {
                 self.report.other = Some(new());
                 Answer::Prepared(generation)
             }
             Life::Up { .. } => Answer::Prepared(generation),
-            _ => Answer::NotNow("the connection broke".to_owned()),
+            _ => Answer::NotNow("the connection to the machine was lost".to_owned()),
         }
     }
 
     pub fn upgrade(&mut self, now: u64) -> Answer {
         if !matches!(self.life, Life::Up { .. }) || self.report.other != Some(new()) {
-            return Answer::NotNow("it is not here".to_owned());
+            return Answer::NotNow("the machine is not ready to upgrade".to_owned());
         }
         let takes = if self.sick == Some(Sickness::Budget) {
             660
@@ -174,7 +177,7 @@ impl Simulated {
 
     pub fn raise(&mut self, raise: Raise, now: u64) -> Answer {
         if !self.is_well(now) {
-            return Answer::NotNow("it is not here".to_owned());
+            return Answer::NotNow("the machine is not healthy".to_owned());
         }
         let until = now + self.pace / 3;
         (self.raising, self.taken) = (Some((raise, until)), true);
@@ -198,7 +201,7 @@ impl Simulated {
         let fails = self.sick == Some(Sickness::ApiServer) && raise.part == Part::ApiServer;
         self.runs(raise.part, at(raise.minor - u16::from(fails)));
         self.report.minors.as_mut().unwrap().went_back =
-            fails.then(|| "it does not listen".to_owned());
+            fails.then(|| "the API server is not listening".to_owned());
         self.raising = None;
     }
 
@@ -218,7 +221,8 @@ impl Simulated {
         };
     }
 
-    /// `hears`: whether a control plane that answered before answers.
+    /// Advances the machine to time `now`. `peer_responds` is whether a control plane that
+    /// responded before the upgrade still responds.
     pub fn live(&mut self, now: u64, hears: bool) {
         if let Some((raise, _)) = self
             .raising
@@ -267,9 +271,9 @@ impl Simulated {
     fn prove(&mut self, now: u64, passed: u64, hears: bool) {
         let evidence = match () {
             () if self.sick == Some(Sickness::FallsBack) || passed < 20 => {
-                Evidence::Fails("kubelet.service does not run".to_owned())
+                Evidence::Fails("kubelet.service is not running".to_owned())
             }
-            () if !hears => Evidence::Silence("no other control plane answers".to_owned()),
+            () if !hears => Evidence::Silence("no other control plane is responding".to_owned()),
             () => Evidence::Works,
         };
         match Terms::SYSTEM.judge(&evidence, Duration::from_secs(passed)) {

@@ -1,4 +1,5 @@
-//! Rollouts that raise minors. The world holds each order against the version skew policy.
+//! Tests rollouts that upgrade Kubernetes and etcd minor versions. The simulated cluster checks
+//! every upgrade request against the version skew policy.
 
 use super::machine::Simulated;
 use super::*;
@@ -87,7 +88,7 @@ fn an_api_server_that_goes_back_stops_it_before_the_next() {
     world.pass(600);
     assert_eq!(
         world.record.message,
-        "cp2: it went back to v1.35: it does not listen"
+        "cp2: the minor version upgrade was rolled back to v1.35: the API server is not listening"
     );
     assert_eq!(
         ["cp1", "cp2", "cp3"].map(|name| world.machine(name).minor(Part::ApiServer).unwrap()),
@@ -110,7 +111,7 @@ fn a_release_alone_raises_nothing_and_says_what_it_could() {
             .next_step()
             .ends_with("start --etcd 3.7 --kubernetes v1.37")
     );
-    assert_eq!(world.record.format, 1, "earlier agents may lead it");
+    assert_eq!(world.record.format, 1, "older agents must be able to lead this rollout");
 }
 
 #[test]
@@ -128,14 +129,14 @@ fn a_minor_that_is_not_there_or_behind_is_refused() {
     for (order, words) in [
         (
             raising(Some(39), None),
-            "the release has Kubernetes v1.35, v1.36, v1.37, and not v1.38",
+            "the release includes Kubernetes v1.35, v1.36, v1.37, but not v1.38",
         ),
         (
             raising(Some(3), None),
-            "--kubernetes v1.3: the cluster has v1.35, and a minor does not go back",
+            "--kubernetes v1.3: the cluster already runs v1.35, and minor versions cannot be downgraded",
         ),
-        (raising(None, Some(5)), "--etcd 3.5: the cluster has 3.6"),
-        (without_release, "cp1, cp2, cp3: the system has"),
+        (raising(None, Some(5)), "--etcd 3.5: the cluster already runs 3.6"),
+        (without_release, "cp1, cp2, cp3: the installed OS includes"),
     ] {
         let refused = begin(&machines, order, None).unwrap_err();
         assert!(
@@ -175,6 +176,6 @@ fn two_members_of_etcd_are_refused_at_once() {
     let refused = begin(&cluster(0, 2, 1), raising(None, None), None).unwrap_err();
     assert_eq!(
         refused,
-        ["cp1 and cp2 are all members that etcd has, and it can spare neither: add a third"]
+        ["etcd has only two members, cp1 and cp2, and loses quorum if either restarts: add a third member"]
     );
 }

@@ -1,5 +1,8 @@
-//! A simulated cluster around the real planner: a record with revisions, control planes that lead and take over, and machines. Every order
-//! that reaches a machine is held against what is so, not against what the leader believed.
+//! Simulates a cluster around the real rollout planner: a rollout record with revisions, control
+//! planes that compete for leadership, and machines.
+//!
+//! Every upgrade request that reaches a machine is checked against the cluster's actual state, not
+//! against the leader's view of it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,18 +13,18 @@ use super::super::*;
 use super::machine::{Simulated, new};
 use crate::minors::{Part, Raise};
 
-/// Seconds between two looks.
+/// Seconds between two reconcile passes.
 pub(super) const LOOK: u64 = 5;
 
 /// 2026-12-21T00:00:00Z, a Monday.
 const BEGINS: i64 = 1_797_811_200;
 
-/// What a control plane's agent has in memory.
+/// The in-memory state of a control plane's agent.
 #[derive(Default)]
 struct Agent {
     follower: Follower,
     answers: BTreeMap<String, Answer>,
-    /// Until when, and for which generation.
+    /// The finish time and config generation of each machine that is being prepared.
     preparing: BTreeMap<String, (u64, u64)>,
     wrote: Option<u64>,
     looks: usize,
@@ -34,9 +37,9 @@ pub(super) struct World {
     revision: u64,
     agents: BTreeMap<String, Agent>,
     pub gates: Result<(), String>,
-    /// One in so many steps of an agent is its last. Zero: none.
+    /// An agent crashes at one in this many steps, on average. Zero disables crashes.
     pub kills: u64,
-    /// Who was ordered, and when.
+    /// The machine name and time of each upgrade request.
     pub ordered: Vec<(String, u64)>,
     pub most_away: usize,
     seed: u64,
@@ -127,7 +130,7 @@ impl World {
         }
     }
 
-    /// Below this, by the seed.
+    /// Returns a deterministic pseudo-random number below `end`.
     pub fn draw(&mut self, end: u64) -> u64 {
         self.seed = self
             .seed
@@ -181,11 +184,11 @@ impl World {
         Ok(())
     }
 
-    /// Runs until that holds, for ten days at most.
+    /// Runs the simulation until `condition` is true. Panics after ten simulated days.
     pub fn until(&mut self, holds: impl Fn(&Self) -> bool) {
         let end = self.now + 10 * 86_400;
         while !holds(self) {
-            assert!(self.now < end, "it hangs: {:#?}", self.record);
+            assert!(self.now < end, "the rollout is stuck: {:#?}", self.record);
             self.tick();
         }
     }
@@ -215,7 +218,7 @@ impl World {
             one.live(self.now, hears);
         }
         self.agents.retain(|name, _| on.contains(name));
-        // All read before any writes: the later ones are refused.
+        // All agents read the record before any of them writes, so only the first write succeeds.
         let read = (self.record.clone(), self.revision);
         for name in on.into_iter().filter(|_| read.0.is_open()) {
             let mut agent = self.agents.remove(&name).unwrap_or_default();
@@ -242,7 +245,7 @@ impl World {
         (self.kills == 0 || self.draw(self.kills) > 0).then_some(())
     }
 
-    /// None where the agent has died.
+    /// Runs one reconcile pass of an agent. Returns `None` if the agent crashed during the pass.
     fn look(
         &mut self,
         name: &str,
@@ -336,13 +339,14 @@ impl World {
         self.survives()
     }
 
-    /// What must hold whenever a part is raised: the version skew policy, and that no control plane could still fall back.
+    /// Asserts that a minor version upgrade respects the version skew policy, and that no control
+    /// plane or etcd machine can still roll back.
     fn may_raise(&self, raise: Raise) {
         for one in self.machines.iter().filter(|one| one.role != Role::Worker) {
             assert_eq!(
                 (one.report.running, &one.report.trial),
                 (new(), &Trial::Over),
-                "{raise} before {} is kept",
+                "upgrade to {raise} started before {} passed its health checks",
                 one.name
             );
             let (part, behind) = match raise.part {
@@ -353,13 +357,13 @@ impl World {
             let own = one.minor(part);
             assert!(
                 own.is_none_or(|own| own + behind >= raise.minor),
-                "{raise} while {} has {part:?} {own:?}",
+                "upgrade to {raise} started while {} runs {part:?} {own:?}",
                 one.name
             );
         }
     }
 
-    /// What must hold whenever a machine is ordered.
+    /// Asserts the invariants that must hold whenever a machine's upgrade starts.
     fn may_begin(&mut self, name: &str) {
         let role = self.machine(name).role;
         let (now, options) = (self.now, &self.record.options);
@@ -378,19 +382,19 @@ impl World {
             .filter(|one| one.taken)
             .map(|one| &one.name)
             .collect();
-        assert!(away.len() < bound, "{name} begins while {away:?} are away");
+        assert!(away.len() < bound, "upgrade of {name} started while {away:?} are unavailable");
         self.most_away = self.most_away.max(away.len() + 1);
         for other in others().filter(|one| one.role != Role::Worker) {
             assert!(
                 other.is_well(now),
-                "{name} begins while {} is not well",
+                "upgrade of {name} started while {} is unhealthy",
                 other.name
             );
             let before =
                 role == Role::Worker || (role, other.role) == (Role::ControlPlane, Role::Etcd);
             assert!(
                 !before || other.report.running >= new(),
-                "{name} begins before {}",
+                "upgrade of {name} started before {} was upgraded",
                 other.name
             );
         }
@@ -403,18 +407,18 @@ impl World {
                 .unwrap();
             assert!(
                 known.retried || known.state == State::Skipped,
-                "{name} begins, and {} has fallen back",
+                "upgrade of {name} started although {} rolled back",
                 other.name
             );
         }
         assert!(
             options.gates.is_empty() || self.gates.is_ok(),
-            "{name} begins at a closed gate"
+            "upgrade of {name} started while a gate is closed"
         );
         let now = BEGINS.saturating_add_unsigned(now);
         assert!(
             options.hours.is_empty() || options.hours.iter().any(|hours| hours.has(now)),
-            "{name} begins outside its hours"
+            "upgrade of {name} started outside the maintenance window"
         );
     }
 }

@@ -1,3 +1,6 @@
+//! Tests how the bootstrapping control plane assigns pod subnets before the controller manager
+//! starts.
+
 use super::super::etcd::tests::said;
 use super::super::tests::{DOCUMENT, NOW, desired, desired_of, fresh, peer, settle};
 use crate::action::Action;
@@ -7,8 +10,8 @@ use crate::observed::{NodeSeen, Observed, PeerSeen, Probe};
 use crate::stages::{Stage, plan, verdict};
 use crate::verdict::Verdict;
 
-/// The founder's machine as its API server begins to answer: its node has no subnet yet, and there is no
-/// controller manager.
+/// Returns the bootstrapping machine's state when its API server first responds: the node has no
+/// pod subnet, and the controller manager is not running.
 fn bootstrap_subnets(desired: &Desired) -> Observed {
     let mut observed = fresh(desired);
     observed.orders.bootstrap_ordered = true;
@@ -26,7 +29,7 @@ fn bootstrap_subnets(desired: &Desired) -> Observed {
     observed
 }
 
-/// Of a document that turns this of the controller manager off.
+/// Returns the desired state for a config that sets this controller manager flag to `false`.
 fn desired_without(argument: &str) -> Desired {
     let args = format!("{{extraArgs: [{{name: {argument}, value: \"false\"}}]}}");
     let words = format!("cluster:\n  controllerManager: {args}\n");
@@ -69,12 +72,12 @@ fn the_founder_gives_subnets_until_its_controller_manager_does() {
     let own = &desired.hostname;
     let mut observed = bootstrap_subnets(&desired);
     assert_eq!(given(&desired, &observed), [format!("{own} 10.244.0.0/24")]);
-    // Before anything that lets others join.
+    // Subnets are assigned before the objects that let other nodes join are applied.
     assert_eq!(
         plan(&desired, &observed, NOW).verdict(Stage::Cluster),
         Some(&Verdict::Held { by: Stage::Network })
     );
-    // Each another, and none that somebody has.
+    // Each node gets a different subnet that is not in use.
     observed.kube.peers = Probe::Seen(
         [
             without("cp2", "10.0.2.16"),
@@ -89,9 +92,10 @@ fn the_founder_gives_subnets_until_its_controller_manager_does() {
         "cp4 10.244.3.0/24".to_owned(),
     ];
     assert_eq!(given(&desired, &observed), all);
-    // Its own has one, and the order is done: the others' still, for a while.
+    // After its own node has a subnet and the bootstrap is done, the machine keeps assigning
+    // subnets to other nodes for a short time.
     let Probe::Seen(node) = &mut observed.kube.node else {
-        panic!("a node")
+        panic!("expected a registered node")
     };
     node.pod_cidrs = vec!["10.244.0.0/24".parse().unwrap()];
     (
@@ -100,8 +104,9 @@ fn the_founder_gives_subnets_until_its_controller_manager_does() {
     ) = (false, true);
     assert_eq!(given(&desired, &observed), all[1..]);
     let later = verdict(Stage::Network, &desired, &observed, NOW + 60).unwrap();
-    assert!(!said(&later).contains("assign"), "{later:?}");
-    // Another machine's cluster, or a controller manager here.
+    assert!(!said(&later).contains("assign pod subnets"), "{later:?}");
+    // Nothing is assigned if another machine bootstrapped the cluster, or if the controller
+    // manager's manifest exists.
     let mut other = observed.clone();
     other.orders.bootstrap_done = false;
     assert!(given(&desired, &other).is_empty());
@@ -136,8 +141,8 @@ fn the_controller_manager_waits_for_the_first_node() {
     let says = |observed: &Observed, now| {
         said(&verdict(Stage::Controllers, &desired, observed, now).unwrap())
     };
-    assert!(says(&observed, NOW).contains("this machine's node gets its pod subnets first"));
-    // Not for ever, and not in a later boot.
+    assert!(says(&observed, NOW).contains("the controller manager starts after this machine's node has its pod subnets"));
+    // The wait times out, and does not apply in later boots.
     assert!(says(&observed, NOW + 60).starts_with("write"));
     let mut done = observed;
     done.orders.bootstrap_ordered = false;
@@ -154,8 +159,8 @@ fn the_controller_manager_waits_some_seconds_for_control_planes_that_are_named()
     let says = |observed: &Observed, now| {
         said(&verdict(Stage::Controllers, &desired, observed, now).unwrap())
     };
-    assert!(says(&observed, NOW).contains("waits for that of 10.0.2.16"));
-    // Whoever is not there by then may come tomorrow.
+    assert!(says(&observed, NOW).contains("waiting for the node of 10.0.2.16"));
+    // The wait is short, because a configured control plane may join much later.
     assert!(says(&observed, NOW + 2).starts_with("write"));
     observed.kube.peers = Probe::Seen([peer("cp2", "10.0.2.16", "10.244.1.0/24")].into());
     assert!(says(&observed, NOW).starts_with("write"));
@@ -173,17 +178,18 @@ fn the_controller_manager_waits_a_moment_for_nodes_that_come() {
         peer_urls: vec![own],
         ..member(1, "10.0.2.15")
     };
-    let waits = "nodes that come now get their pod subnets first: waits for that of cp2";
+    let waits = "assigning pod subnets to joining nodes before the controller manager starts: waiting for the node of cp2";
     observed.etcd.members = Probe::Seen(vec![alone.clone()]);
-    assert!(says(&observed, NOW).starts_with("write"), "nobody comes");
-    assert!(says(&observed, NOW - 2).contains("waits a moment for any"));
-    // A member that is no node yet, or one without a subnet.
+    assert!(says(&observed, NOW).starts_with("write"), "no other node is joining");
+    assert!(says(&observed, NOW - 2).contains("waiting briefly for other nodes to join"));
+    // The stage waits for an etcd member that has no node yet, or whose node has no subnet.
     observed.etcd.members = Probe::Seen(vec![alone, member(2, "10.0.2.16")]);
     assert!(says(&observed, NOW).contains(waits));
     observed.kube.peers = Probe::Seen([without("cp2", "10.0.2.16")].into());
     assert!(says(&observed, NOW).contains(waits));
     for (now, peers) in [
-        // It has it, or does not come in time. A clock that went back is no reason to wait.
+        // The wait ends when the node has its subnet, when the wait times out, or when the clock
+        // has moved backward.
         (NOW, vec![peer("cp2", "10.0.2.16", "10.244.1.0/24")]),
         (NOW + 60, Vec::new()),
         (NOW - 60, Vec::new()),

@@ -1,3 +1,5 @@
+//! Tests the startup taint that keeps workloads off a node until CoreDNS responds.
+
 use super::super::tests::{DOCUMENT, NOW, desired_of, fresh, settle};
 use super::super::{Stage, plan};
 use super::DNS_WAIT;
@@ -17,7 +19,7 @@ fn with(words: &str) -> Desired {
 fn registers_with_it(desired: &Desired) -> bool {
     let flags = desired.files().find(|f| f.path.ends_with("flags.env"));
     let Some(Content::Plain(flags)) = flags.map(|file| &file.content) else {
-        panic!("kubelet has flags that may be read");
+        panic!("expected a plain-text kubelet flags file");
     };
     flags.contains(&format!("{DNS_NOT_READY}:NoSchedule"))
 }
@@ -32,7 +34,7 @@ fn the_first_workloads_wait_for_names() {
     let look = |dns: Probe<()>, waited: i64| {
         let mut observed = observed.clone();
         let Probe::Seen(node) = &mut observed.kube.node else {
-            panic!("the node is there");
+            panic!("expected a registered node");
         };
         let taint = (DNS_NOT_READY, "", "NoSchedule");
         let taint = (taint.0.to_owned(), taint.1.to_owned(), taint.2.to_owned());
@@ -47,10 +49,10 @@ fn the_first_workloads_wait_for_names() {
     let admits = Verdict::act(vec![Action::UntaintNode { name, key }]);
     assert_eq!(
         look(Probe::Absent, 5),
-        Verdict::wait("workloads wait until CoreDNS answers on this node")
+        Verdict::wait("waiting for CoreDNS to respond on this node before workloads are scheduled")
     );
     assert_eq!(look(Probe::Seen(()), 5), admits);
-    // Neither a CoreDNS that never answers nor a clock that was set keeps a node empty.
+    // The taint is also removed if CoreDNS never responds or the clock has moved backward.
     for waited in [DNS_WAIT.as_secs().cast_signed(), -1] {
         assert_eq!(look(Probe::Absent, waited), admits, "{waited}");
     }

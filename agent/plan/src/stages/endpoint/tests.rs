@@ -1,4 +1,5 @@
-//! The endpoint's stage, one look at a time.
+//! Tests single reconcile passes of the endpoint stage, which manages the node load balancer and
+//! the virtual IP.
 
 use std::net::IpAddr;
 use std::time::UNIX_EPOCH;
@@ -23,7 +24,8 @@ fn desired(virtual_ip: bool, control_planes: &[&str]) -> Desired {
     desired_as(virtual_ip, control_planes, None)
 }
 
-/// The same of a member of etcd that has its vote, or not yet.
+/// Like `desired`, for an etcd voter (`Some(true)`), a learner (`Some(false)`) or a machine that
+/// has not joined etcd.
 fn desired_as(virtual_ip: bool, control_planes: &[&str], voter: Option<bool>) -> Desired {
     let words = "cluster:\n  virtualIP:\n    address: 10.0.2.100\n    routerID: 7\n";
     let mut document = DOCUMENT.to_owned();
@@ -42,7 +44,7 @@ fn desired_as(virtual_ip: bool, control_planes: &[&str], voter: Option<bool>) ->
     Desired::new(&bundle.config, &secrets, &facts, expires, joined.as_ref())
 }
 
-/// Units of these inputs, running, with their files there.
+/// Returns a state in which all desired units run with their current inputs and files.
 fn running(desired: &Desired) -> Observed {
     let mut observed = Observed::default();
     observed.host.node_ip = Probe::Seen(ip("10.0.2.15"));
@@ -105,9 +107,9 @@ fn control_planes_are_remembered_as_the_cluster_lists_them() {
         .into(),
     );
     let told = words(&judged(&desired, &observed));
-    let all = "remember control planes 10.0.2.15, 10.0.2.16, 10.0.2.17";
+    let all = "store the addresses of control planes 10.0.2.15, 10.0.2.16, 10.0.2.17";
     assert_eq!(told, [all]);
-    // A member of etcd is one before its node says so.
+    // An etcd member counts as a control plane before its node registers.
     let joining = Member {
         id: MemberId(7),
         name: String::new(),
@@ -119,11 +121,11 @@ fn control_planes_are_remembered_as_the_cluster_lists_them() {
     observed.etcd.members = Probe::Seen(vec![joining]);
     let told = words(&judged(&desired, &observed));
     assert_eq!(told, [format!("{all}, 10.0.2.18")]);
-    // Nobody to ask is no news, but of the members: who is known stays so.
+    // If the nodes cannot be listed, the stored addresses are kept and only etcd members are added.
     for silent in [Probe::Absent, Probe::Unreadable("away".to_owned())] {
         observed.kube.peers = silent;
         let told = words(&judged(&desired, &observed));
-        assert_eq!(told, ["remember control planes 10.0.2.15, 10.0.2.18"]);
+        assert_eq!(told, ["store the addresses of control planes 10.0.2.15, 10.0.2.18"]);
         let mut no_members = observed.clone();
         no_members.etcd.members = Probe::Absent;
         assert_eq!(judged(&desired, &no_members), Verdict::Settled);
@@ -137,10 +139,10 @@ fn who_joins_asks_the_others_first() {
         let desired = desired_as(true, known, joined);
         let unit = desired.load_balancer.unwrap();
         let Content::Plain(text) = &unit.files[0].content else {
-            panic!("no secret")
+            panic!("expected a plain-text HAProxy config")
         };
         let (ready, any) = text.split_once("\nbackend any\n").unwrap();
-        // Who is asked without being checked is nobody to find ready.
+        // A server without a health check must not be in the backend of ready servers.
         assert!(ready.contains("^(200|401)$") && !ready.contains("no-check"));
         let lines = any
             .lines()
@@ -161,7 +163,7 @@ fn who_joins_asks_the_others_first() {
     for learner in [None, Some(false)] {
         assert_eq!(servers(learner, &others), joins);
     }
-    // The first knows nobody else.
+    // The first control plane knows no other API server.
     assert_eq!(servers(None, &others[..1]), [first[0], first[2]]);
 }
 
@@ -174,7 +176,7 @@ fn what_runs_is_reloaded_and_never_restarted() {
     let write = "write /etc/haproxy/haproxy.cfg";
     assert_eq!(told, [write, &format!("reload {LOAD_BALANCER}")]);
 
-    // One after the other: what the load balancer needs first.
+    // The units are updated one at a time: keepalived follows the load balancer.
     let units = running(&after);
     let balanced = "/etc/haproxy/haproxy.cfg".to_owned();
     observed
@@ -190,7 +192,7 @@ fn what_runs_is_reloaded_and_never_restarted() {
     let write = "write /etc/keepalived/keepalived.conf";
     assert_eq!(told, [write, &format!("reload {VIRTUAL_IP}")]);
 
-    // In a new boot there is nothing to reload.
+    // After a reboot the unit is not running, so it cannot be reloaded.
     let mut booted = running(&after);
     booted
         .host
@@ -229,7 +231,7 @@ fn only_the_last_words_of_a_plan_touch_what_clients_use() {
         .files
         .remove("/etc/keepalived/keepalived.conf");
     let Verdict::Act { actions } = judged(&desired, &listed_elsewhere) else {
-        panic!("a file that is gone is written");
+        panic!("expected the missing file to be written");
     };
     assert!(matches!(actions[0], Action::WriteFile { .. }));
     assert!(matches!(actions[1], Action::ReloadUnit { .. }));

@@ -1,3 +1,6 @@
+//! Tests how a machine bootstraps, joins and rejoins etcd, and provides helpers for the other etcd
+//! stage tests.
+
 use std::time::Duration;
 
 use super::*;
@@ -31,8 +34,9 @@ pub(in crate::stages) fn desired_at(address: &str, joined: Option<&Membership>) 
     )
 }
 
-/// "id name url state": `state` is how far its log is, `-` for silence, and `l` before it for a
-/// learner.
+/// Parses rows of the form "id name host state". `state` is the member's applied Raft index, or `-`
+/// if it does not respond; the prefix `l` marks a learner. The name `_` is a member that has not
+/// started yet.
 pub(in crate::stages) fn members(rows: &[&str]) -> Vec<Member> {
     let member = |row: &&str| {
         let words: Vec<_> = row.split(' ').collect();
@@ -55,6 +59,7 @@ pub(in crate::stages) fn members(rows: &[&str]) -> Vec<Member> {
     rows.iter().map(member).collect()
 }
 
+/// Formats a verdict as its list of actions, or as "reason / next step" if it is blocked.
 pub(in crate::stages) fn said(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Act { actions } => actions
@@ -75,67 +80,67 @@ pub(in crate::stages) fn said(verdict: &Verdict) -> String {
 fn a_machine_without_data_finds_its_place() {
     for (rows, expected) in [
         (&["a cp1 a 100"][..], "add etcd member own as a learner"),
-        // One after the other.
+        // Members join one at a time.
         (
             &["a cp1 a 100", "b _ b l-"],
-            "waits until https://b:2380 has its vote",
+            "waiting for etcd learner https://b:2380 to be promoted",
         ),
         (
             &["a cp1 a 100", "b cp2 b l9"],
-            "waits until cp2 has its vote",
+            "waiting for etcd learner cp2 to be promoted",
         ),
-        // Cut short between the cluster's answer and the ledger, or begun and lost before its name was
-        // heard: it is never begun again.
+        // The agent was interrupted between adding the member and storing its membership, or the
+        // member started and lost its data before publishing its name. Such a member is never
+        // started again.
         (
             &["a cp1 a 100", "b _ own l-"],
-            "remove etcd member https://192.0.2.9:2380 (b): this machine does not remember it",
+            "remove etcd member https://192.0.2.9:2380 (b): this machine has no record of adding the etcd member",
         ),
-        // It was a member, and its data is gone.
+        // The machine was a member and has lost its data.
         (
             &["a cp1 a 100", "b cp2 b 100", "c own own -"],
-            "remove etcd member own (c): its data is gone",
+            "remove etcd member own (c): the etcd member's data is missing",
         ),
         (
             &["a cp1 a 100", "c own own l-"],
-            "remove etcd member own (c): its data is gone",
+            "remove etcd member own (c): the etcd member's data is missing",
         ),
-        // By another address, or another machine: nobody is taken out by a guess.
+        // If only the name or only the address matches, the member may be another machine, so it is
+        // not removed.
         (
             &["a cp1 a 100", "b cp2 b 100", "c own c -"],
-            "a machine of the name own at https://c:2380 is a member and does not answer / \
-             if that was this machine: machinectl etcd remove c",
+            "a machine with the same name, own at https://c:2380, is already an etcd member but \
+             is not responding / if that etcd member was this machine: machinectl etcd remove c",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c own c 100"],
-            "a machine of the name own at https://c:2380 is a member and answers / \
-             give this machine another hostname",
+            "a machine with the same name, own at https://c:2380, is already an etcd member and is responding / give this machine a different hostname",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c cp3 own -"],
-            "this machine's address https://192.0.2.9:2380 is that of member cp3 / \
-             if cp3 is gone: machinectl etcd remove c",
+            "this machine's etcd peer address https://192.0.2.9:2380 is already used by etcd \
+             member cp3 / if machine cp3 is permanently gone: machinectl etcd remove c",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c own own 100"],
-            "etcd answers here though its data directory is empty / reboot",
+            "etcd is responding on this machine although its data directory is empty / reboot",
         ),
-        // Nothing that could cost the quorum, with the numbers.
+        // Changes that could break quorum are refused, and the message gives the voter counts.
         (
             &["a cp1 a 100", "b cp2 b -", "c own own -"],
-            "this machine's former member cannot be removed: of 3 voters 1 answer, and without 2 \
-             nothing can be changed / bring",
+            "cannot remove this machine's former etcd member: only 1 of 3 etcd voters respond, and a membership change needs a quorum of 2 / start",
         ),
         (
             &["c own own -"],
-            "this machine's former member cannot be removed: of 1 voters 0 answer",
+            "cannot remove this machine's former etcd member: only 0 of 1 etcd voters respond",
         ),
         (
             &["a cp1 a 100", "b cp2 b -", "c cp3 c -"],
-            "joins when more members answer: only 1 of 3 voters answer, and with one more 3",
+            "cannot join etcd until more members respond: only 1 of 3 etcd voters respond, and with one more voter a quorum needs 3",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100", "c cp3 c -"],
-            "joins when more members answer: only 2 of 3 voters answer, and with one more 3",
+            "cannot join etcd until more members respond: only 2 of 3 etcd voters respond, and with one more voter a quorum needs 3",
         ),
         (
             &["a cp1 a 100", "b cp2 b 100"],
@@ -158,7 +163,8 @@ fn an_old_order_to_bootstrap_begins_no_second_cluster() {
     observed.orders.bootstrap_ordered = true;
     let plan = |observed: &Observed| said(&verdict(Stage::Etcd, &desired, observed, 0).unwrap());
     assert_eq!(plan(&observed), format!("write {}", manifest.path));
-    // Given days ago: whoever has begun since may only be starting, too.
+    // The request is old, so another machine may have bootstrapped the cluster since and may still
+    // be booting.
     let late = |up: Duration| {
         let mut observed = observed.clone();
         observed.orders.bootstrap_since = 1000;
@@ -176,15 +182,14 @@ fn an_old_order_to_bootstrap_begins_no_second_cluster() {
     };
     assert!(
         late(LISTENS - Duration::from_secs(1))
-            .starts_with("this machine was told to bootstrap long ago")
+            .starts_with("this machine has just booted with an old bootstrap request")
     );
     assert_eq!(late(LISTENS), format!("write {}", manifest.path));
     observed.etcd.begun_elsewhere = Some("cp2".to_owned());
     let blocked = plan(&observed);
-    let expected = "this machine was told to bootstrap the cluster, and cp2 has begun it meanwhile / \
-                    machinectl etcd join -n own";
+    let expected = "this machine has a pending bootstrap request, but cp2 has already bootstrapped the cluster / machinectl etcd join -n own";
     assert!(blocked.starts_with(expected), "{blocked}");
-    // It was about to begin all the same.
+    // The manifest was already written, but etcd has no data yet.
     let seen = crate::observed::FileSeen {
         digest: manifest.digest(),
         mode: manifest.mode,
@@ -192,10 +197,10 @@ fn an_old_order_to_bootstrap_begins_no_second_cluster() {
     let there = (manifest.path.clone(), Probe::Seen(seen));
     observed.host.files = [there].into();
     assert_eq!(plan(&observed), format!("remove {}", manifest.path));
-    // Called off at the last moment.
+    // The bootstrap request was cancelled at the last moment.
     observed.orders.bootstrap_ordered = false;
     assert_eq!(plan(&observed), format!("remove {}", manifest.path));
-    // What has begun is what it is.
+    // Once etcd has data, it keeps running.
     observed.etcd.data = Probe::Seen(());
     assert_eq!(plan(&observed), "Settled");
 }
@@ -206,7 +211,7 @@ fn alarms_of_who_is_gone_are_taken_back() {
     observed.etcd.members = Probe::Seen(members(&["a cp1 a 100", "b own own 100"]));
     observed.etcd.alarms_left = vec![(MemberId(7), "NOSPACE".to_owned())];
     let verdict = verdict(Stage::Members, &desired(None), &observed, 0).unwrap();
-    let expected = "take back alarm NOSPACE of 7: it is no member any more";
+    let expected = "disarm etcd alarm NOSPACE of 7: the member that raised the alarm has left etcd";
     assert_eq!(said(&verdict), expected);
 }
 
@@ -236,7 +241,7 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
         observed.etcd.members = Probe::Seen(added.clone());
         let said = said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap());
         let expected =
-            "remove etcd member https://192.0.2.9:2380 (b): it was added in another boot";
+            "remove etcd member https://192.0.2.9:2380 (b): the etcd member was added in an earlier boot and has no data";
         assert_eq!(said, expected);
     }
     for (data, written, rows, expected) in [
@@ -250,23 +255,23 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
             false,
             true,
             &["a cp1 a 100", "b _ own l-"],
-            "etcd starts as a learner",
+            "etcd is starting as a learner",
         ),
-        // The members are others by now: etcd would not begin.
+        // The member list has changed, and etcd would refuse to start with the stored list.
         (
             false,
             true,
             &["a cp1 a 100", "d cp2 d 100", "b _ own l-"],
-            "remember etcd member b as a learner",
+            "record etcd member b as a learner",
         ),
-        // Taken out before it began: it is added anew.
+        // The member was removed before it started, so it is added again.
         (
             false,
             true,
             &["a cp1 a 100"],
             "add etcd member own as a learner",
         ),
-        // Its data went after it had begun.
+        // The member lost its data after it started.
         (
             false,
             true,
@@ -277,13 +282,13 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
             true,
             true,
             &["a cp1 a 100", "b own own l89"],
-            "etcd catches up",
+            "this machine's etcd learner is catching up",
         ),
         (
             true,
             true,
             &["a cp1 a 100", "b own own l-"],
-            "etcd catches up",
+            "this machine's etcd learner is catching up",
         ),
         (
             true,
@@ -295,13 +300,13 @@ fn a_member_begins_as_it_was_added_and_is_promoted_once_it_has_caught_up() {
             true,
             true,
             &["a cp1 a 100", "b own own 90"],
-            "remember etcd member b as a voter",
+            "record etcd member b as a voter",
         ),
         (
             true,
             true,
             &["a cp1 a 100"],
-            "the cluster does not have this machine's member b any more / machinectl etcd leave --discard",
+            "this machine's etcd member b has been removed from the cluster / machinectl etcd leave --discard",
         ),
     ] {
         let file = if written {
@@ -345,14 +350,14 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
     };
     let three = ["a own own 100", "b cp2 b 100", "c cp3 c -"];
     for (file, rows, expected) in [
-        // The boot in which it was the first: left as it is.
+        // In the boot in which the machine bootstrapped etcd, the manifest is left unchanged.
         (
             seen(first.digest()),
             &three[..1],
-            "remember etcd member a as a voter",
+            "record etcd member a as a voter",
         ),
         (seen(first.digest()), &[], "Settled"),
-        // Each later one.
+        // Every later boot writes the manifest for an existing cluster.
         (
             Probe::Absent,
             &three[..1],
@@ -363,34 +368,36 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
             &three,
             "write /etc/kubernetes/manifests/etcd.yaml",
         ),
-        // Other arguments.
+        // The arguments have changed.
         (
             seen("other".to_owned()),
             &three[..1],
             "write /etc/kubernetes/manifests/etcd.yaml",
         ),
-        // Either of two is the quorum: it waits only for both to answer, and for its turn.
+        // With two voters any restart loses quorum, so the restart requires only that both respond
+        // and that this machine holds the maintenance lock.
         (
             seen("other".to_owned()),
             &["a own own 100", "b cp2 b 100"],
-            "take the maintenance lock, to restart etcd",
+            "acquire the maintenance lock, to restart etcd",
         ),
         (
             seen("other".to_owned()),
             &["a own own 100", "b cp2 b -"],
-            "remember etcd member a as a voter",
+            "record etcd member a as a voter",
         ),
-        // Not while the others cannot do without it; who it is is remembered meanwhile.
+        // The restart waits while quorum depends on this member. The membership is stored in the
+        // meantime.
         (
             seen("other".to_owned()),
             &three,
-            "remember etcd member a as a voter",
+            "record etcd member a as a voter",
         ),
     ] {
         let mut observed = Observed::default();
         observed.etcd.data = Probe::Seen(());
         observed.etcd.members = match rows {
-            [] => Probe::Unreadable("it does not serve yet".to_owned()),
+            [] => Probe::Unreadable("etcd is not serving requests yet".to_owned()),
             rows => Probe::Seen(members(rows)),
         };
         observed.host.files = [(first.path.clone(), file)].into();
@@ -410,7 +417,7 @@ fn once_it_has_begun_it_is_told_nothing_that_could_begin_again() {
     observed.etcd.members = Probe::Seen(members(&three));
     observed.host.files = [(first.path.clone(), seen("other".to_owned()))].into();
     let verdict = verdict(Stage::Etcd, &desired, &observed, 0).unwrap();
-    let refused = "etcd is not restarted with what is new: without own only 1 of etcd's 3 voters";
+    let refused = "cannot restart etcd with its new settings yet: without own, only 1 of 3 etcd voters";
     assert!(said(&verdict).contains(refused), "{}", said(&verdict));
 }
 
@@ -420,13 +427,13 @@ fn another_machines_learner_is_helped_by_whoever_has_a_vote() {
         (&["a own own 100"][..], "Settled"),
         (
             &["a own own 100", "b _ b l-"],
-            "https://b:2380 is a learner of etcd",
+            "etcd member https://b:2380 is a learner and is still catching up",
         ),
         (
             &["a own own 100", "b cp2 b l95"],
             "promote etcd member cp2 (b)",
         ),
-        // Its own is the stage before's.
+        // The etcd stage, which runs earlier, promotes this machine's own learner.
         (&["a cp1 a 100", "b own own l95"], "Settled"),
     ] {
         let mut observed = Observed::default();
@@ -458,15 +465,15 @@ fn a_member_that_was_added_twice_is_known_by_its_name_and_address() {
     for (state, expected) in [("90", "as a voter"), ("l90", "as a learner")] {
         let rows = ["a cp1 a 100".to_owned(), format!("c own own {state}")];
         let rows = rows.each_ref().map(String::as_str);
-        let remember = format!("remember etcd member c {expected}");
+        let remember = format!("record etcd member c {expected}");
         assert_eq!(says(remembered(false), &rows), remember);
-        // Who knew of its vote was taken out with it: its data is of nobody.
-        let gone = "the cluster does not have this machine's member b any more";
+        // A machine recorded as a voter was removed, so its data does not belong to the new member.
+        let gone = "this machine's etcd member b has been removed from the cluster";
         assert!(says(remembered(true), &rows).starts_with(gone));
     }
-    // Nobody has begun there, or somebody else.
+    // The listed member has not started, or has another name or address.
     for other in ["c _ own l-", "c cp2 own 90", "c own b 90"] {
-        let gone = "the cluster does not have this machine's member b any more";
+        let gone = "this machine's etcd member b has been removed from the cluster";
         let said = says(remembered(false), &["a cp1 a 100", other]);
         assert!(said.starts_with(gone), "{other}: {said}");
     }

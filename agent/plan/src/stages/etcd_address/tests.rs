@@ -1,3 +1,5 @@
+//! Tests how an etcd member's peer URL follows a change of the machine's address.
+
 use super::super::etcd::tests::{desired_at, members, said};
 use crate::maintenance_lock::{LockSeen, MaintenanceLock, Purpose};
 use crate::membership::{MemberId, Membership};
@@ -5,10 +7,10 @@ use crate::observed::{FileSeen, Observed, Probe};
 use crate::stages::{Stage, verdict};
 
 const HERE: &str = "192.0.2.9";
-const WAITS: &str = "etcd is not restarted with what is new: without own";
-const CP_HAS: &str = "etcd is not restarted with what is new: cp holds the maintenance lock";
+const WAITS: &str = "cannot restart etcd with its new settings yet: without own";
+const CP_HAS: &str = "cannot restart etcd with its new settings yet: cp holds the maintenance lock";
 
-/// What of etcd's manifest is there.
+/// The state of etcd's manifest on disk.
 #[derive(Debug, Clone, Copy)]
 enum File {
     None,
@@ -32,7 +34,8 @@ fn maintenance_lock(member: u64) -> LockSeen {
     }
 }
 
-/// What the stage says of a member that has begun: `voter` as it remembers, or `None` where it does not.
+/// Describes the etcd stage's verdict for a member that has data. `voter` is the stored voting
+/// status, or `None` if no membership is stored.
 fn told(address: &str, voter: Option<bool>, file: File, rows: &[&str]) -> String {
     let listed = members(rows);
     let joined = voter.map(|voter| Membership::of(&listed, MemberId(0xa), "own", voter));
@@ -66,23 +69,23 @@ fn told(address: &str, voter: Option<bool>, file: File, rows: &[&str]) -> String
 
 #[test]
 fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
-    let listed = "list etcd member own (a) at https://192.0.2.9:2380";
-    let kept = "keep the maintenance lock, to restart etcd, list etcd member own (a) at https://192.0.2.9:2380";
-    let refused = "etcd is not restarted with what is new: without own only";
+    let listed = "set the peer URL of etcd member own (a) to https://192.0.2.9:2380";
+    let kept = "renew the maintenance lock, to restart etcd, set the peer URL of etcd member own (a) to https://192.0.2.9:2380";
+    let refused = "cannot restart etcd with its new settings yet: without own, only";
     for (file, rows, expected) in [
         (
             Changed,
             &["a own 192.0.2.5 100", "b cp2 b 100", "c cp3 c 100"][..],
             kept,
         ),
-        // Its old address is gone already, and it does not answer.
+        // The old address is already gone, and the member does not respond.
         (
             Changed,
             &["a own 192.0.2.5 -", "b cp2 b 100", "c cp3 c 100"],
             kept,
         ),
         (Changed, &["a own 192.0.2.5 100"], listed),
-        // Each of two is the quorum: while both answer.
+        // With two voters any restart loses quorum, so it is allowed while both respond.
         (Changed, &["a own 192.0.2.5 100", "b cp2 b 100"], kept),
         (Changed, &["a own 192.0.2.5 100", "b cp2 b -"], refused),
         (
@@ -90,7 +93,8 @@ fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
             &["a own 192.0.2.5 100", "b cp2 b 100", "c cp3 c -"],
             refused,
         ),
-        // A new boot: it does not run. Or it has begun there because nobody had answered.
+        // After a reboot etcd is not running, or it started at the new address because no other
+        // member responded.
         (
             No,
             &["a own 192.0.2.5 -", "b cp2 b 100", "c cp3 c 100"],
@@ -101,11 +105,11 @@ fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
             &["a own 192.0.2.5 100", "b cp2 b 100", "c cp3 c -"],
             listed,
         ),
-        // Told, and cut short.
+        // The agent was interrupted after it updated the peer URL.
         (
             Changed,
             &["a own own 100", "b cp2 b 100", "c cp3 c 100"],
-            "keep the maintenance lock, to restart etcd, write /etc/kubernetes/manifests/etcd.yaml",
+            "renew the maintenance lock, to restart etcd, write /etc/kubernetes/manifests/etcd.yaml",
         ),
         (
             Right,
@@ -115,14 +119,15 @@ fn the_others_are_told_where_a_voter_is_before_it_is_restarted_there() {
         (
             Changed,
             &["a own 192.0.2.5 100", "b cp2 own 100", "c cp3 c 100"],
-            "this machine's address https://192.0.2.9:2380 is that of member cp2 / give this machine \
-             another address; or if cp2 is gone: machinectl etcd remove b",
+            "this machine's etcd peer address https://192.0.2.9:2380 is already used by etcd \
+             member cp2 / give this machine a different address or, if etcd member cp2 is \
+             permanently gone: machinectl etcd remove b",
         ),
     ] {
         let said = told(HERE, Some(true), file, rows);
         assert!(said.starts_with(expected), "{file:?} {rows:?}: {said}");
     }
-    // The first, which does not know its number yet.
+    // The first member has not stored its member ID yet.
     assert_eq!(told(HERE, None, Changed, &["a own 192.0.2.5 100"]), listed);
 }
 
@@ -131,10 +136,11 @@ fn one_that_the_others_do_not_find_waits_for_nobody() {
     let rows = |own: &str, third: &str| members(&[own, "b cp2 b 100", third]);
     let (silent, answers) = ("c cp3 c -", "c cp3 c 100");
     for (own, third, astray, address, expected) in [
-        // Found at its last address: the others need it.
+        // The member is still reachable at its old address, so the other members depend on it.
         ("a own 192.0.2.5 100", silent, true, "192.0.2.5", WAITS),
         ("a own 192.0.2.5 100", answers, true, "192.0.2.5", CP_HAS),
-        // The machine has that no more, or the list has the next one already.
+        // The machine no longer has the old address, or the member list already has the new
+        // address.
         (
             "a own 192.0.2.5 100",
             silent,
@@ -147,30 +153,32 @@ fn one_that_the_others_do_not_find_waits_for_nobody() {
             answers,
             true,
             "192.0.2.9",
-            "list etcd member own (a)",
+            "set the peer URL of etcd member own (a)",
         ),
         ("a own own 100", silent, true, "192.0.2.9", "write /etc"),
         ("a own own 100", answers, true, "192.0.2.9", "write /etc"),
-        // It does not answer, be it that it could not even begin where it was: whoever has the turn
-        // may wait for it. By the numbers it can be done without.
+        // The member does not respond, perhaps because it could not start at its old address. The
+        // lock holder may be waiting for it, so it restarts without the lock if quorum does not
+        // depend on it.
         (
             "a own 192.0.2.5 -",
             answers,
             false,
             "192.0.2.9",
-            "list etcd member own (a)",
+            "set the peer URL of etcd member own (a)",
         ),
         ("a own own -", answers, false, "192.0.2.9", "write /etc"),
         ("a own own -", silent, false, "192.0.2.9", WAITS),
-        // It listens at its new address already: that is told, and what else is new waits.
+        // The member already listens at its new address: the peer URL is updated, and other changes
+        // wait.
         (
             "a own 192.0.2.5 100",
             silent,
             false,
             "192.0.2.9",
-            "list etcd member own (a)",
+            "set the peer URL of etcd member own (a)",
         ),
-        // Another change than of its address.
+        // The change is not an address change.
         ("a own own 100", silent, false, "192.0.2.9", WAITS),
     ] {
         let listed = rows(own, third);
@@ -208,39 +216,38 @@ fn who_is_where_a_machine_was_says_nothing_of_its_data() {
     observed.etcd.membership = Probe::Seen(joined);
     observed.etcd.members = Probe::Seen(listed.clone());
     let now = |observed: &Observed| said(&verdict(Stage::Etcd, &desired, observed, 0).unwrap());
-    assert!(now(&observed).starts_with("list etcd member own (a)"));
-    // Where another one is, it does.
+    assert!(now(&observed).starts_with("set the peer URL of etcd member own (a)"));
+    // A foreign cluster at another member's address does mean that this machine's data is stale.
     (listed[0].applied, listed[1].applied) = (Probe::Seen(1), Probe::Absent);
     observed.etcd.members = Probe::Seen(listed);
-    assert!(now(&observed).starts_with("at the address of member cp2 is one of another cluster"));
+    assert!(now(&observed).starts_with("the address of etcd member cp2 now responds for a different cluster"));
 }
 
 #[test]
 fn clone_of_a_running_control_plane_does_not_take_its_member() {
     let verdict = |own| told(HERE, Some(true), No, &[own, "b cp2 b 100", "c cp3 c 100"]);
     let said = verdict("a own 192.0.2.77 100");
-    assert!(said.contains("is running at 192.0.2.77"), "{said}");
+    assert!(said.contains("is already running at 192.0.2.77"), "{said}");
     let said = verdict("a own 192.0.2.77 -");
-    assert!(said.starts_with("list etcd member own (a)"), "{said}");
+    assert!(said.starts_with("set the peer URL of etcd member own (a)"), "{said}");
 }
 
 #[test]
 fn a_learner_is_never_listed_elsewhere() {
     let others = ["b cp2 b 100", "c cp3 c 100"];
     for (file, own, expected) in [
-        (Changed, "a own old l50", "etcd's new address waits until"),
+        (Changed, "a own old l50", "waiting for this machine's etcd learner to be promoted before its address is updated"),
         (Changed, "a own old l95", "promote etcd member own (a)"),
         (
             No,
             "a own old l-",
-            "this machine's address changed before its member of etcd had its vote / machinectl etcd \
-             leave --discard -n own",
+            "this machine's address changed while its etcd member was still a learner / machinectl etcd leave --discard -n own",
         ),
     ] {
         let said = told(HERE, Some(false), file, &[own, others[0], others[1]]);
         assert!(said.starts_with(expected), "{own}: {said}");
     }
-    // One that has not begun is added anew.
+    // A learner that has not started is removed, so that it can be added again.
     let listed = members(&["a _ old l-", "b cp2 b 100"]);
     let joined = Membership::of(&listed, MemberId(0xa), "own", false).added_in("now");
     let desired = desired_at(HERE, Some(&joined));
@@ -250,7 +257,7 @@ fn a_learner_is_never_listed_elsewhere() {
     observed.etcd.members = Probe::Seen(listed);
     assert_eq!(
         said(&verdict(Stage::Etcd, &desired, &observed, 0).unwrap()),
-        "remove etcd member https://old:2380 (a): this machine has another address by now"
+        "remove etcd member https://old:2380 (a): this machine's address has changed since the etcd member was added"
     );
 }
 
@@ -259,10 +266,10 @@ fn a_machine_whose_address_is_away_has_not_changed_its_mind() {
     let rows = ["a own old 100", "b cp2 b 100", "c cp3 c 100"];
     let said = told("0.0.0.0", Some(true), Changed, &rows);
     assert!(
-        said.starts_with("this machine has no address yet"),
+        said.starts_with("this machine has no IP address yet"),
         "{said}"
     );
-    // In a new boot it begins all the same, and is listed nowhere else.
+    // After a reboot etcd starts anyway, and its peer URL is not changed.
     let said = told("0.0.0.0", Some(true), No, &rows);
     assert!(said.starts_with("write /etc/kubernetes"), "{said}");
 }

@@ -1,3 +1,5 @@
+//! Tests the etcd stage on a control plane that uses an external etcd cluster.
+
 use super::*;
 use crate::desired::Desired;
 use crate::facts::HostFacts;
@@ -17,7 +19,7 @@ fn with_an_external_etcd_only_the_first_api_server_waits_for_the_order() {
             .leaves
             .iter()
             .all(|leaf| !leaf.name.contains("etcd")),
-        "nothing that only etcd's authority could sign"
+        "no certificate may require the etcd CA's key"
     );
     let key = "/etc/kubernetes/pki/apiserver-etcd-client.key";
     let key = desired.authorities.iter().find(|file| file.path == key);
@@ -32,9 +34,9 @@ fn with_an_external_etcd_only_the_first_api_server_waits_for_the_order() {
         verdict(Stage::Etcd, desired, observed, 0).unwrap()
     };
     let Verdict::Blocked { next_step, .. } = etcd(&desired, &fresh) else {
-        panic!("an API server would make a cluster nobody ordered")
+        panic!("the API server must not start before a bootstrap is requested")
     };
-    assert!(next_step.unwrap().starts_with("machinectl bootstrap"));
+    assert!(next_step.unwrap().starts_with("if this is a new cluster, run machinectl bootstrap"));
     let mut answered = Observed::default();
     answered.kube.endpoint = Probe::Seen(());
     let mut ordered = Observed::default();
@@ -44,7 +46,8 @@ fn with_an_external_etcd_only_the_first_api_server_waits_for_the_order() {
     for observed in [&answered, &ordered, &begun] {
         assert_eq!(etcd(&desired, observed), Verdict::Settled);
     }
-    // After a power cut of all at once nobody answers, and the manifest is gone with the boot.
+    // After all machines lose power, no API server responds, and the manifest does not survive the
+    // reboot.
     let facts = HostFacts {
         control_planes: vec![facts.node_ip],
         ..facts

@@ -1,3 +1,5 @@
+//! Tests the etcd operations that an operator can request: recover, leave and discard.
+
 use std::time::Duration;
 
 use super::*;
@@ -33,7 +35,7 @@ fn order(verb: EtcdVerb, done: bool) -> EtcdOrder {
     }
 }
 
-/// A machine on which all of the control plane runs.
+/// Returns the state of a machine that runs all control plane components.
 fn running(desired: &Desired, order: EtcdOrder) -> Observed {
     let files = desired.etcd.start.iter();
     let files = files.chain(&desired.api_server).chain(&desired.controllers);
@@ -68,7 +70,7 @@ fn said(observed: &Observed) -> String {
     }
 }
 
-/// The same in another's turn.
+/// Returns `state` with the maintenance lock held by the given member.
 fn locked_by(seen: &Observed, member: u64) -> Observed {
     let maintenance_lock = MaintenanceLock {
         version: MaintenanceLock::VERSION,
@@ -87,7 +89,7 @@ fn locked_by(seen: &Observed, member: u64) -> Observed {
     observed
 }
 
-/// What the actions that were said leave behind.
+/// Plans the etcd stage and applies the effects of its actions to `observed`.
 fn done(observed: &mut Observed) {
     let Verdict::Act { actions } = verdict(Stage::Etcd, &desired(), observed, 0).unwrap() else {
         panic!("{}", said(observed));
@@ -131,14 +133,14 @@ fn a_recovery_stops_all_makes_the_new_beside_the_old_and_begins_anew() {
     done(&mut seen);
     assert_eq!(
         said(&seen),
-        "waits until the API server here has stopped / "
+        "waiting for the local API server to stop / "
     );
     seen.kube.api_server = Probe::Absent;
     assert_eq!(said(&seen), "remove /etc/kubernetes/manifests/etcd.yaml");
     done(&mut seen);
-    assert_eq!(said(&seen), "waits until etcd here has stopped / ");
+    assert_eq!(said(&seen), "waiting for the local etcd member to stop / ");
     seen.orders.etcd_runs = Probe::Unreadable("no".to_owned());
-    assert!(said(&seen).starts_with("cannot tell whether etcd here has stopped: no"));
+    assert!(said(&seen).starts_with("cannot check whether the local etcd member has stopped: no"));
     seen.orders.etcd_runs = Probe::Absent;
     assert_eq!(
         said(&seen),
@@ -147,14 +149,14 @@ fn a_recovery_stops_all_makes_the_new_beside_the_old_and_begins_anew() {
     done(&mut seen);
     assert_eq!(
         said(&seen),
-        "put what was restored in the place of etcd's data (recover-7), finish recover-7"
+        "replace etcd's data with the restored data (recover-7), finish recover-7"
     );
-    // Cut short between the two.
+    // The agent was interrupted between the two actions.
     let mut cut = seen.clone();
     cut.orders.restored = Restored::InPlace;
     assert_eq!(said(&cut), "finish recover-7");
     done(&mut seen);
-    // From here on it is any member with data.
+    // From here on, the machine behaves like any member with data.
     assert_eq!(said(&seen), "write /etc/kubernetes/manifests/etcd.yaml");
 }
 
@@ -180,8 +182,9 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
         ]
     };
     let mut seen = running(&desired(), order(EtcdVerb::Leave, false));
-    assert!(said(&seen).starts_with("leaves etcd when a member with a vote is known"));
-    // Nothing of it is left, and a bootstrap was ordered since: nobody is to be asked.
+    assert!(said(&seen).starts_with("cannot leave etcd until a voting member is found"));
+    // The machine has no etcd data left and a bootstrap was requested since, so there is no member
+    // to contact.
     let mut gone = Observed::default();
     gone.orders.etcd = seen.orders.etcd.clone();
     gone.orders.bootstrap_ordered = true;
@@ -191,14 +194,16 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
     );
     let mut silent = gone;
     silent.orders.bootstrap_ordered = false;
-    assert!(said(&silent).starts_with("leaves etcd when a member with a vote is known"));
+    assert!(said(&silent).starts_with("cannot leave etcd until a voting member is found"));
     seen.etcd.members = Probe::Unreadable("no quorum".to_owned());
-    assert!(said(&seen).starts_with("leaves etcd when a member with a vote answers: no quorum"));
-    // After a power cut: of two voters the other cannot let it go alone.
+    assert!(said(&seen).starts_with("cannot leave etcd until a voting member responds: no quorum"));
+    // After a power loss etcd is started again, because with two voters the other cannot remove
+    // this member alone.
     let path = desired().etcd.start.unwrap().path;
     let manifest = seen.host.files.insert(path.clone(), Probe::Absent);
     assert_eq!(said(&seen), "write /etc/kubernetes/manifests/etcd.yaml");
-    // Its manifest may name an address that the machine has no more: etcd cannot begin by that.
+    // An outdated manifest is rewritten: it may name an address that the machine no longer has, and
+    // etcd could not start with it.
     let other = FileSeen {
         digest: "other".to_owned(),
         mode: 0o600,
@@ -210,7 +215,7 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
     seen.etcd.membership = Probe::Seen(joined);
     seen.etcd.members = Probe::Seen(three(false));
     assert!(
-        said(&seen).starts_with("cannot leave etcd: without own there are 2 voters of which 1")
+        said(&seen).starts_with("cannot leave etcd: without own, only 1 of the remaining 2 etcd voters")
     );
     seen.etcd.members = Probe::Seen(three(true));
     let take = verdict(Stage::Etcd, &desired(), &seen, 0).unwrap();
@@ -227,7 +232,8 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
         panic!("{actions:?}")
     };
     assert_eq!(maintenance_lock.order.as_deref(), Some("leave-7"));
-    // Another has its turn, and may need this one's vote to be done with it; without data it has none.
+    // Another machine holds the maintenance lock and may need this member's vote to finish. A
+    // member without data cannot vote, so it does not wait.
     let other = locked_by(&seen, 2);
     assert!(said(&other).starts_with("cannot leave etcd yet: cp2 holds the maintenance lock"));
     let mut off = other.clone();
@@ -236,14 +242,14 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
         .insert(desired().etcd.start.unwrap().path, Probe::Absent);
     assert_eq!(said(&off), "write /etc/kubernetes/manifests/etcd.yaml");
     off.etcd.data = Probe::Absent;
-    assert_eq!(said(&off), "take etcd member own (1) out, by order");
+    assert_eq!(said(&off), "remove etcd member own (1) from the cluster, as requested");
     seen.etcd.maintenance_lock = Probe::Seen(LockSeen {
         maintenance_lock: maintenance_lock.clone(),
         revision: 7,
     });
     assert_eq!(
         said(&seen),
-        "keep the maintenance lock, to leave etcd, take etcd member own (1) out, by order"
+        "renew the maintenance lock, to leave etcd, remove etcd member own (1) from the cluster, as requested"
     );
     seen.etcd.members = Probe::Seen(three(true).split_off(1));
     done(&mut seen);
@@ -256,7 +262,7 @@ fn a_machine_that_leaves_asks_the_others_and_stays_out() {
     done(&mut seen);
     assert_eq!(
         said(&seen),
-        "this machine left etcd by order (leave-7) / machinectl etcd join -n own"
+        "this machine left etcd at an operator's request (operation leave-7) / machinectl etcd join -n own"
     );
 }
 
@@ -267,7 +273,8 @@ fn a_machine_that_discards_its_data_joins_anew() {
         done(&mut seen);
         (seen.kube.api_server, seen.orders.etcd_runs) = (Probe::Absent, Probe::Absent);
     }
-    // Who founded the cluster, and was away before it could note that: it must not found another.
+    // A machine that bootstrapped the cluster but went down before recording that must not
+    // bootstrap a second cluster.
     let aside = "set etcd's data aside (discard-7), finish discard-7";
     assert_eq!(said(&seen), aside);
     seen.orders.bootstrap_ordered = true;
@@ -284,7 +291,7 @@ fn a_machine_that_discards_its_data_joins_anew() {
     }]);
     assert_eq!(said(&seen), "add etcd member own as a learner");
     seen.orders.etcd = Probe::Unreadable("damaged".to_owned());
-    assert!(said(&seen).starts_with("cannot read what was ordered about etcd: damaged"));
+    assert!(said(&seen).starts_with("cannot read the pending etcd operation: damaged"));
 }
 
 #[test]
@@ -312,11 +319,11 @@ fn who_comes_back_from_before_a_recovery_is_told() {
     for (members, expected) in [
         (
             vec![member(2, Probe::Seen(9))],
-            Some("the cluster does not have this machine's member 1 any more"),
+            Some("this machine's etcd member 1 has been removed from the cluster"),
         ),
         (
             vec![member(1, Probe::Seen(9)), member(2, Probe::Absent)],
-            Some("at the address of member cp2 is one of another cluster"),
+            Some("the address of etcd member cp2 now responds for a different cluster"),
         ),
         (
             vec![member(1, Probe::Seen(9)), member(2, Probe::Seen(9))],

@@ -1,3 +1,5 @@
+//! Tests automatic etcd defragmentation and recovery from the NOSPACE alarm.
+
 use std::collections::BTreeMap;
 
 use super::*;
@@ -10,8 +12,9 @@ use crate::stages::{Stage, verdict};
 const MIB: u64 = 1 << 20;
 const NOW: i64 = 1_800_000_000;
 
-/// Members 1 (this machine's), 2 and 3, of which one leads, with their files and what these hold in MiB; etcd's
-/// bound is its default of 2048.
+/// Returns a cluster of up to three members, of which member 1 is this machine's. `leader` is the
+/// leader's index, and `files` has each database's size and used size in MiB. The etcd quota is the
+/// default of 2048 MiB.
 fn of(leader: usize, files: &[(u64, u64)]) -> Observed {
     let rows = ["1 own own 90", "2 b 192.0.2.2 90", "3 c 192.0.2.3 90"];
     let mut members = members(&rows[..files.len()]);
@@ -60,7 +63,7 @@ fn lock(member: u64) -> Probe<LockSeen> {
     })
 }
 
-const TURN: &str = "take the maintenance lock, to defragment etcd";
+const TURN: &str = "acquire the maintenance lock, to defragment etcd";
 const IDLE: &str = "Settled";
 
 #[test]
@@ -68,13 +71,14 @@ fn what_is_not_used_is_given_back_in_ones_turn() {
     let empty = (400, 100);
     for (leader, files, expected) in [
         (1, &[empty, (90, 80), (90, 80)][..], TURN),
-        // Not worth a pause: small, or in use.
+        // A small or mostly used database is not worth the pause.
         (1, &[(90, 9), empty, empty], IDLE),
         (1, &[(400, 300), empty, empty], IDLE),
-        // Who leads is the last.
+        // The leader is defragmented last.
         (0, &[empty, empty, (90, 80)], IDLE),
         (0, &[empty, (90, 80), (90, 80)], TURN),
-        // Where nobody serves meanwhile, only before it is full.
+        // If the pause would make etcd unavailable, the database is defragmented only when it
+        // approaches the quota.
         (0, &[empty], IDLE),
         (0, &[(1100, 100)], "defragment etcd member own (1)"),
         (1, &[empty, (90, 80)], IDLE),
@@ -85,25 +89,25 @@ fn what_is_not_used_is_given_back_in_ones_turn() {
     let three = [empty, (90, 80), (90, 80)];
     let mut ours = of(1, &three);
     ours.etcd.maintenance_lock = lock(1);
-    let expected = "keep the maintenance lock, to defragment etcd, defragment etcd member own (1)";
+    let expected = "renew the maintenance lock, to defragment etcd, defragment etcd member own (1)";
     assert_eq!(decided(&ours), expected);
     type Change = fn(&mut Observed);
     let changes: [(&str, Change); 6] = [
-        ("its disk has no room for a second copy", |o| {
+        ("the disk has no space for a second copy of the database", |o| {
             o.host.file_systems.insert(DATA.to_owned(), free(199));
         }),
-        ("it was just done", |o| {
+        ("the member was defragmented recently", |o| {
             o.etcd.defragmented = [MemberId(1)].into()
         }),
-        ("another holds the maintenance lock", |o| {
+        ("another machine holds the maintenance lock", |o| {
             o.etcd.maintenance_lock = lock(2)
         }),
-        ("it goes down", |o| o.orders.going_down = true),
-        ("one is silent", |o| {
+        ("the machine is shutting down", |o| o.orders.going_down = true),
+        ("a member is not responding", |o| {
             let rows = ["1 own own 90", "2 b b 90", "3 c c -"];
             o.etcd.members = Probe::Seen(members(&rows));
         }),
-        ("one has no vote yet", |o| {
+        ("a member is still a learner", |o| {
             let rows = ["1 own own 90", "2 b b 90", "3 c c l90"];
             o.etcd.members = Probe::Seen(members(&rows));
         }),
@@ -122,26 +126,27 @@ fn a_full_etcd_is_given_room_by_who_leads_one_member_after_the_other() {
         let mut observed = of(leader, files);
         observed.etcd.alarms = vec![(MemberId(2), NOSPACE.to_owned())];
         observed.etcd.defragmented = lately.iter().map(|id| MemberId(*id)).collect();
-        // Nobody could take it.
+        // The maintenance lock cannot be acquired while etcd is full.
         observed.etcd.maintenance_lock = Probe::Unreadable("full".to_owned());
         observed
     };
     let all = [full, full, full];
-    let room = |member: &str| format!("make room in etcd member {member}: its history goes");
-    assert_eq!(decided(&raised(1, &all, &[])), IDLE, "it does not lead");
+    let room = |member: &str| format!("compact and defragment etcd member {member} to free space");
+    assert_eq!(decided(&raised(1, &all, &[])), IDLE, "only the leader acts");
     assert_eq!(decided(&raised(0, &all, &[])), room("b (2)"));
     let one = [full, (90, 80), full];
     assert_eq!(decided(&raised(0, &one, &[2])), room("c (3)"));
     let two = [full, (90, 80), (90, 80)];
     assert_eq!(decided(&raised(0, &two, &[2, 3])), room("own (1)"));
-    // What is in use has to be deleted: no reason to try it without end.
+    // If live data fills the database, the user must delete some, so compaction is not retried
+    // forever.
     assert_eq!(decided(&raised(0, &two, &[1, 2, 3])), IDLE);
     let done = raised(0, &[(90, 80); 3], &[1, 2, 3]);
     assert_eq!(
         decided(&done),
-        "take back alarm NOSPACE of 2: there is room again"
+        "disarm etcd alarm NOSPACE of 2: the etcd database has free space again"
     );
-    // Who raised it may be full still.
+    // Without its status, the member that raised the alarm may still be full.
     let mut silent = done.clone();
     silent.etcd.told = BTreeMap::new();
     assert_eq!(decided(&silent), IDLE);

@@ -1,3 +1,6 @@
+//! Tests how etcd is started, restarted and stopped when it runs as a systemd unit, and when the
+//! kubelet starts relative to etcd.
+
 use super::*;
 use crate::desired::{Desired, Unit};
 use crate::facts::HostFacts;
@@ -41,7 +44,8 @@ fn state(active: &str, sub: &str, inputs: Option<&str>) -> UnitSeen {
     }
 }
 
-/// With this in the arguments' file and this unit.
+/// Returns a state in which etcd's argument file matches `file` and its systemd unit is in the
+/// given state.
 fn seen(file: &RenderedFile, unit: UnitSeen) -> Observed {
     let there = FileSeen {
         digest: file.digest(),
@@ -65,7 +69,8 @@ fn said(desired: &Desired, observed: &Observed) -> String {
     }
 }
 
-/// That have a vote, named by their ids; the first is this machine's.
+/// Returns one etcd voter per entry of `responding`, named after its ID. The first voter is this
+/// machine's member.
 fn voters(answer: &[bool]) -> Vec<Member> {
     let member = |(index, answers): (u64, &bool)| Member {
         id: MemberId(index),
@@ -113,7 +118,7 @@ fn a_unit_gets_the_pods_arguments() {
         }
         assert!(pod.unit_names().all(|name| name != ETCD));
         assert!(unit.unit_names().any(|name| name == ETCD));
-        // All else is as it is.
+        // Everything else is the same in both modes.
         assert_eq!(pod.api_server, unit.api_server);
         assert_eq!(pod.leaves, unit.leaves);
     }
@@ -132,12 +137,12 @@ fn by_order_it_begins_and_is_seen_to_until_it_runs() {
     };
     for (observed, expected) in [
         (never(state("inactive", "dead", None)), NEW),
-        // Cut short between the two.
+        // The agent was interrupted between writing the file and restarting the unit.
         (
             seen(&file, state("inactive", "dead", None)),
             "restart etcd.service",
         ),
-        // Or between the second and its note.
+        // The agent was interrupted between restarting the unit and recording its inputs.
         (
             seen(&file, state("active", "running", None)),
             "restart etcd.service",
@@ -145,7 +150,7 @@ fn by_order_it_begins_and_is_seen_to_until_it_runs() {
         (seen(&file, state("active", "running", inputs)), "Settled"),
         (
             seen(&file, state("activating", "auto-restart", inputs)),
-            "etcd.service is auto-restart",
+            "systemd unit etcd.service is in state auto-restart",
         ),
         (
             seen(&file, state("failed", "failed", inputs)),
@@ -161,11 +166,11 @@ fn by_order_it_begins_and_is_seen_to_until_it_runs() {
     without.orders.bootstrap_ordered = true;
     assert_eq!(
         said(&desired, &without),
-        "systemd knows no unit etcd.service"
+        "systemd unit etcd.service does not exist"
     );
-    // Nothing begins without an order, whatever is there.
+    // Without a bootstrap request etcd is not started, even if its argument file exists.
     let fresh = seen(&file, state("inactive", "dead", None));
-    assert!(said(&desired, &fresh).starts_with("no cluster answers at the endpoint"));
+    assert!(said(&desired, &fresh).starts_with("no cluster is responding at the endpoint"));
 }
 
 #[test]
@@ -189,7 +194,7 @@ fn one_that_was_added_begins_in_that_boot_only() {
             "now",
             Probe::Absent,
             state("active", "running", Some(&inputs)),
-            "etcd starts as a learner",
+            "etcd is starting as a learner",
         ),
         (
             "later",
@@ -201,13 +206,13 @@ fn one_that_was_added_begins_in_that_boot_only() {
             "now",
             Probe::Seen(()),
             state("active", "running", Some(&inputs)),
-            "etcd catches up",
+            "this machine's etcd learner is catching up",
         ),
         (
             "now",
             Probe::Seen(()),
             state("activating", "auto-restart", Some(&inputs)),
-            "etcd.service is auto-restart",
+            "systemd unit etcd.service is in state auto-restart",
         ),
     ] {
         let mut observed = seen(&file, unit);
@@ -264,15 +269,15 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
             three([true, true, false]),
             &other,
             runs(Some("other")),
-            "etcd is not restarted with what is new",
+            "cannot restart etcd with its new settings yet",
             false,
         ),
-        // The file is there, and the unit was not told of it.
+        // The file is up to date, but the unit has not been restarted with it.
         (
             three([true, true, false]),
             begun,
             runs(Some("other")),
-            "etcd is not restarted with what is new",
+            "cannot restart etcd with its new settings yet",
             false,
         ),
         (
@@ -282,7 +287,7 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
             "restart etcd.service",
             true,
         ),
-        // What does not run is missed already.
+        // A stopped member is already unavailable, so starting it cannot hurt quorum.
         (
             three([false, true, true]),
             &other,
@@ -290,7 +295,7 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
             NEW,
             false,
         ),
-        // After a power cut of all at once nobody can ask anybody.
+        // After all machines lose power, no member can be queried.
         (
             Probe::Unreadable("no quorum".to_owned()),
             &other,
@@ -309,11 +314,12 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
         let mut observed = member(members, seen(file, unit));
         observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(0));
         let its = said(&desired, &observed);
-        let does = its.strip_prefix("keep the maintenance lock, to restart etcd, ");
+        let does = its.strip_prefix("renew the maintenance lock, to restart etcd, ");
         assert_eq!(does.is_some(), restarts, "{its}");
         let does = does.unwrap_or(&its);
         assert!(does.starts_with(expected), "{expected}: {its}");
-        // In another's turn nothing restarts what runs; what does not run is started.
+        // While another machine holds the maintenance lock, a running member is not restarted, but
+        // a stopped member is started.
         observed.etcd.maintenance_lock = Probe::Seen(maintenance_lock(1));
         let waits = said(&desired, &observed);
         if restarts {
@@ -322,17 +328,17 @@ fn what_is_new_restarts_a_member_only_while_the_others_can_do_without_it() {
             assert!(waits.starts_with(expected), "{expected}: {waits}")
         }
     }
-    // A manager that does not answer is no reason to restart anything.
+    // Nothing is restarted while systemd is not responding.
     let mut silent = member(three([true; 3]), seen(begun, UnitSeen::default()));
     let why = Probe::Unreadable("no answer".to_owned());
     silent.host.units.insert(ETCD.to_owned(), why);
     assert_eq!(
         said(&desired, &silent),
-        "cannot ask systemd about etcd.service: no answer"
+        "cannot get the state of etcd.service from systemd: no answer"
     );
-    // Nor not to remember who it is.
+    // The membership is stored even while systemd is not responding.
     silent.etcd.membership = Probe::Absent;
-    assert_eq!(said(&desired, &silent), "remember etcd member 0 as a voter");
+    assert_eq!(said(&desired, &silent), "record etcd member 0 as a voter");
 }
 
 fn ordered(desired: &Desired, verb: EtcdVerb, mut observed: Observed) -> Observed {
@@ -376,23 +382,25 @@ fn by_order_the_unit_stops_before_its_data_is_touched() {
     for (verb, end) in [
         (
             EtcdVerb::Recover(RecoverySource::Data),
-            "restore etcd member own from its own data",
+            "restore etcd member own from its existing data directory",
         ),
         (EtcdVerb::Discard, "set etcd's data aside"),
     ] {
         for (observed, locked, expected) in [
             (runs(), true, stop),
-            // Between two starts it has nothing locked, and goes on all the same.
+            // Between automatic restarts etcd holds no lock on its data, but the unit must still be
+            // stopped.
             (
                 seen(&file, state("activating", "auto-restart", Some(&inputs))),
                 false,
                 stop,
             ),
-            // Cut short between the two: nobody can start it with these any more.
+            // The agent was interrupted after stopping the unit. The file is still removed, so that
+            // etcd cannot start with these arguments again.
             (dead(), false, stop),
             (without(runs()), false, "stop etcd.service"),
             (silent(), false, "stop etcd.service"),
-            (without(dead()), true, "waits until etcd here has stopped"),
+            (without(dead()), true, "waiting for the local etcd member to stop"),
             (without(dead()), false, end),
         ] {
             let mut observed = ordered(&desired, verb.clone(), observed);
@@ -421,12 +429,12 @@ fn to_leave_after_a_power_cut_it_runs_once_more() {
             state("inactive", "dead", None),
             "restart etcd.service",
         ),
-        // It runs as another machine than this is now.
+        // etcd is running with outdated arguments, such as an old address.
         (&other, state("active", "running", Some(&inputs)), NEW),
         (
             begun,
             state("active", "running", Some(&inputs)),
-            "leaves etcd when a member with a vote answers",
+            "cannot leave etcd until a voting member responds",
         ),
     ] {
         let mut observed = ordered(&desired, EtcdVerb::Leave, seen(file, unit));
@@ -449,7 +457,7 @@ fn kubelet_runs_once_etcd_was_begun_in_either_form() {
         let kubelet = |observed: &Observed| verdict(Stage::Kubelet, &desired, observed, 0).unwrap();
         assert!(matches!(kubelet(&observed), Verdict::Act { .. }));
         observed.host.files.insert(file.path, Probe::Absent);
-        let waits = Verdict::wait("there is no pod of the control plane to run yet");
+        let waits = Verdict::wait("the kubelet has no control plane pod to run yet");
         assert_eq!(kubelet(&observed), waits);
     }
 }
@@ -462,25 +470,27 @@ fn kubelet_of_one_that_joins_runs_before_its_etcd_where_it_reaches_another() {
     let file = desired.etcd.start.clone().unwrap();
     let mut observed = seen(&file, UnitSeen::default());
     let kubelet = |observed: &Observed| verdict(Stage::Kubelet, &desired, observed, 0).unwrap();
-    let waits = Verdict::wait("there is no pod of the control plane to run yet");
+    let waits = Verdict::wait("the kubelet has no control plane pod to run yet");
     observed.host.files.insert(file.path, Probe::Absent);
     observed.host.units.insert(
         "kubelet.service".to_owned(),
         Probe::Seen(UnitSeen::default()),
     );
 
-    // Before that where others wait to be joined, and nobody has to decide whose the name is.
+    // The kubelet starts early if there is a cluster to join and no etcd member has this machine's
+    // name.
     observed.etcd.data = Probe::Absent;
     for (row, runs) in [("b cp2 b l100", true), ("b own b 100", false)] {
         observed.etcd.members = Probe::Seen(members(&["c cp3 c 100", row]));
         let acts = matches!(kubelet(&observed), Verdict::Act { .. });
         assert_eq!(acts, runs, "{row}");
     }
-    // An API server that does not answer would be asked again too late.
+    // The kubelet waits while the API server is not responding, because it would back off and retry
+    // too late.
     observed.kube.node = Probe::Unreadable("no answer yet".to_owned());
     observed.etcd.members = Probe::Seen(members(&["c cp3 c 100"]));
     assert_eq!(kubelet(&observed), waits);
-    // Nor where a node of this name is at another machine's address.
+    // The kubelet also waits if a node with this name has another machine's address.
     observed.etcd.members = Probe::Seen(members(&["c cp3 c 100"]));
     observed.host.addresses = vec!["192.0.2.9".parse().unwrap()];
     for (at, runs) in [("192.0.2.9", true), ("192.0.2.8", false)] {
@@ -491,7 +501,7 @@ fn kubelet_of_one_that_joins_runs_before_its_etcd_where_it_reaches_another() {
         assert_eq!(acts, runs, "{at}");
     }
 
-    // One that keeps to the API server beside it would ask in vain.
+    // A kubelet that uses only the local API server could not register yet, so it waits.
     observed.kube.node = Probe::Absent;
     assert!(matches!(kubelet(&observed), Verdict::Act { .. }));
     let keeps = super::super::tests::desired_of(DOCUMENT);

@@ -1,4 +1,4 @@
-//! The firewall's stage, one look at a time.
+//! Tests single reconcile passes of the firewall stage.
 
 use std::time::UNIX_EPOCH;
 
@@ -72,7 +72,7 @@ fn rules_are_written_and_loaded_and_then_replaced_while_they_hold() {
     assert_eq!(judged(&alone, &loaded(&alone)), [""; 0]);
     let changed = judged(&three, &loaded(&alone));
     assert_eq!(changed, [written, "reload machined-firewall.service"]);
-    // A file that is right says nothing of what the kernel has.
+    // An up-to-date file does not prove that the kernel has loaded its rules.
     let mut refused = loaded(&three);
     refused.host.units = loaded(&alone).host.units;
     assert_eq!(

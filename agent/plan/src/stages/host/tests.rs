@@ -1,3 +1,5 @@
+//! Tests the host stage's handling of virtual network interfaces.
+
 use super::super::tests::{desired_with, fresh, settle};
 use super::super::{Stage, verdict};
 use crate::desired::Desired;
@@ -28,7 +30,7 @@ fn an_interface_that_was_made_goes_before_the_file_that_makes_it() {
     let gone = "remove interface bond0".to_owned();
     assert!(
         !planned(&bonded, &observed).contains(&gone),
-        "it was never there"
+        "a bond that was never created must not be removed"
     );
     assert!(settle(&bonded, &mut observed, 0).settled());
     let device = "/etc/systemd/network/10-machined-bond0.netdev";

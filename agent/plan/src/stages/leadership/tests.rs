@@ -1,3 +1,5 @@
+//! Tests when the etcd leader transfers leadership to another member.
+
 use super::*;
 use crate::maintenance_lock::{LockSeen, MaintenanceLock, Purpose};
 use crate::membership::MemberId;
@@ -9,7 +11,8 @@ const ROWS: [&str; 3] = ["1 own own 90", "2 b b 90", "3 c c 90"];
 
 const SILENT: [&str; 3] = ["1 own own 90", "2 b b 90", "3 c c -"];
 
-/// Three voters, of which this machine's leads, and the virtual IP is here.
+/// Returns a cluster of three voters in which this machine is the etcd leader and holds the virtual
+/// IP.
 fn both() -> Observed {
     let mut observed = Observed::default();
     observed.host.holds_virtual_ip = true;
@@ -50,11 +53,11 @@ fn decided(observed: &Observed) -> Verdict {
 fn who_holds_the_address_does_not_lead() {
     let mut gone = both();
     gone.etcd.maintenance_lock = lock_of(9);
-    // A turn of who is no member any more is nobody's.
+    // A maintenance lock held by a removed member is ignored.
     for observed in [both(), gone] {
         assert_eq!(
             said(&decided(&observed)),
-            "have etcd member own (1) hand over: it leads where the virtual IP is"
+            "transfer leadership away from etcd member own (1): the etcd leader is on the machine that holds the virtual IP"
         );
     }
 }
@@ -62,16 +65,16 @@ fn who_holds_the_address_does_not_lead() {
 #[test]
 fn nothing_is_handed_over_that_need_not_or_should_not_be() {
     let changes: [(&str, Change); 8] = [
-        ("another leads", |o| o.etcd.members = led(&ROWS, 1)),
-        ("one is silent", |o| o.etcd.members = led(&SILENT, 0)),
-        ("one is no quorum", |o| o.etcd.members = led(&ROWS[..2], 0)),
-        ("it is not here", |o| o.host.holds_virtual_ip = false),
-        ("it is too soon", |o| o.etcd.keeps_leadership = true),
-        ("it goes down", |o| o.orders.going_down = true),
-        ("who knows", |o| {
+        ("another member is the leader", |o| o.etcd.members = led(&ROWS, 1)),
+        ("a member is not responding", |o| o.etcd.members = led(&SILENT, 0)),
+        ("the other member alone is not a quorum", |o| o.etcd.members = led(&ROWS[..2], 0)),
+        ("the virtual IP is on another machine", |o| o.host.holds_virtual_ip = false),
+        ("it is too soon for another transfer", |o| o.etcd.keeps_leadership = true),
+        ("the machine is shutting down", |o| o.orders.going_down = true),
+        ("the maintenance lock is unreadable", |o| {
             o.etcd.maintenance_lock = Probe::Unreadable(String::new())
         }),
-        ("another is away", |o| o.etcd.maintenance_lock = lock_of(2)),
+        ("another machine holds the maintenance lock", |o| o.etcd.maintenance_lock = lock_of(2)),
     ];
     for (why, change) in changes {
         let mut observed = both();
@@ -91,13 +94,13 @@ fn who_writes_slowly_does_not_lead() {
     });
     assert_eq!(
         said(&decided(&slow)),
-        "have etcd member own (1) hand over: its disk is too slow to lead"
+        "transfer leadership away from etcd member own (1): the etcd leader's disk is too slow"
     );
     let changes: [(&str, Change); 4] = [
-        ("another leads", |o| o.etcd.members = led(&ROWS, 1)),
-        ("it was tried lately", |o| o.etcd.leads_though_slow = true),
-        ("one is silent", |o| o.etcd.members = led(&SILENT, 0)),
-        ("two need each other", |o| {
+        ("another member is the leader", |o| o.etcd.members = led(&ROWS, 1)),
+        ("a transfer was tried recently", |o| o.etcd.leads_though_slow = true),
+        ("a member is not responding", |o| o.etcd.members = led(&SILENT, 0)),
+        ("the cluster has only two members", |o| {
             o.etcd.members = led(&ROWS[..2], 0)
         }),
     ];

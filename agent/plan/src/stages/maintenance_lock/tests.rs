@@ -1,3 +1,6 @@
+//! Tests how stages acquire and release the maintenance lock, which lets only one control plane be
+//! down at a time.
+
 use super::*;
 use crate::desired::Desired;
 use crate::facts::HostFacts;
@@ -60,7 +63,7 @@ pub(in crate::stages) fn maintenance_lock(
     Probe::Seen(seen(member, purpose, ago))
 }
 
-/// A machine of so many on which all runs as it should.
+/// Returns the state of a healthy, up-to-date control plane in a cluster of `count` etcd members.
 pub(in crate::stages) fn well(desired: &Desired, count: u64) -> Observed {
     let files = desired.etcd.begun.last().into_iter();
     let files = files.chain(&desired.api_server).chain(&desired.controllers);
@@ -82,7 +85,7 @@ pub(in crate::stages) fn well(desired: &Desired, count: u64) -> Observed {
     observed
 }
 
-/// What is there is by another document.
+/// Makes the file on disk differ from the desired file.
 pub(in crate::stages) fn changed(observed: &mut Observed, file: Option<&RenderedFile>) {
     let seen = FileSeen {
         digest: "other".to_owned(),
@@ -131,20 +134,20 @@ fn what_takes_a_machine_away_has_its_turn_first() {
             etcd,
             "to restart etcd",
             "remove /etc/kubernetes/manifests/kube-apiserver.yaml",
-            "etcd is not restarted with what is new",
+            "cannot restart etcd with its new settings yet",
         ),
         (
             Stage::ControlPlane,
             api,
             "to restart its API server",
             "write /etc/kubernetes/manifests/kube-apiserver.yaml",
-            "the API server is not restarted with what is new",
+            "cannot restart the API server with its new settings yet",
         ),
         (
             Stage::Etcd,
             leave,
             "to leave etcd",
-            "take etcd member own (1) out, by order",
+            "remove etcd member own (1) from the cluster, as requested",
             "cannot leave etcd yet",
         ),
     ] {
@@ -156,18 +159,19 @@ fn what_takes_a_machine_away_has_its_turn_first() {
         };
         assert_eq!(
             says(Probe::Absent, false),
-            format!("take the maintenance lock, {purpose}")
+            format!("acquire the maintenance lock, {purpose}")
         );
-        // An old one of its own serves as well, and is made to last.
+        // An old lock held by this machine is reused and renewed.
         let own = says(maintenance_lock(1, Purpose::Reboot, 500), false);
-        assert_eq!(own, format!("keep the maintenance lock, {purpose}, {what}"));
+        assert_eq!(own, format!("renew the maintenance lock, {purpose}, {what}"));
         let gone = says(maintenance_lock(9, Purpose::Reboot, 500), false);
-        let expected = format!("take the maintenance lock, {purpose}: cp9 is no member any more");
+        let expected = format!("acquire the maintenance lock, {purpose}: its previous holder cp9 is no longer an etcd member");
         assert_eq!(gone, expected);
         let held = says(maintenance_lock(2, Purpose::Reboot, 60), false);
         let expected = format!(
-            "{waits}: cp2 holds the maintenance lock, to reboot, since 2026-11-21T00:00:00Z: one control plane at a \
-             time / machinectl status -n cp2 says what it waits for; if it is gone for good: machinectl \
+            "{waits}: cp2 holds the maintenance lock, to reboot, since 2026-11-21T00:00:00Z: only \
+             one control plane may be down at a time / machinectl status -n cp2 shows what the \
+             lock holder is waiting for; if that machine is permanently gone, run: machinectl \
              etcd remove cp2"
         );
         assert_eq!(held, expected);
@@ -179,7 +183,7 @@ fn what_takes_a_machine_away_has_its_turn_first() {
         for its in [Probe::Absent, maintenance_lock(1, Purpose::Reboot, 5)] {
             assert_eq!(
                 says(its, true),
-                format!("{waits}: this machine goes down / ")
+                format!("{waits}: this machine is about to reboot or shut down / ")
             );
         }
     }
@@ -218,22 +222,22 @@ fn nobody_waits_who_takes_nothing_from_anybody() {
         let path = &file.as_ref().unwrap().path;
         let writes = format!("write {path}");
         let others = maintenance_lock(2, Purpose::Reboot, 500);
-        // Alone.
+        // The machine is the only control plane.
         let mut alone = well(&desired, 1);
         changed(&mut alone, file.as_ref());
         assert_eq!(said(stage, &desired, &alone), writes);
-        // Not begun in this boot.
+        // The component has not been started in this boot.
         let mut first = well(&desired, 3);
         first.host.files.insert(path.clone(), Probe::Absent);
         first.etcd.maintenance_lock = others.clone();
         assert_eq!(said(stage, &desired, &first), writes);
-        // Without an answer of etcd: it may be this that mends it.
+        // etcd is not responding, and this change may be what repairs it.
         let mut silent = well(&desired, 3);
         changed(&mut silent, file.as_ref());
         silent.etcd.members = Probe::Unreadable("silent".to_owned());
         silent.etcd.maintenance_lock = Probe::Unreadable("silent".to_owned());
         assert_eq!(said(stage, &desired, &silent), writes);
-        // One look without an answer does not say that it is.
+        // A single pass without a response does not prove that etcd is down.
         silent.etcd.quorum_recently_lost = true;
         let mut shared = desired.clone();
         shared.control_planes = ["192.0.2.9", "192.0.2.10"]
@@ -241,10 +245,11 @@ fn nobody_waits_who_takes_nothing_from_anybody() {
             .into();
         let waits = said(stage, &shared, &silent);
         assert!(waits.contains("less than a minute ago"), "{waits}");
-        // Nobody else depends on it.
+        // No other control plane depends on this machine.
         assert_eq!(said(stage, &desired, &silent), writes);
     }
-    // An API server that is not there; one that is only not ready may serve somebody.
+    // A stopped API server needs no lock, but an API server that is merely not ready may still be
+    // serving clients.
     let mut down = well(&desired, 3);
     changed(&mut down, desired.api_server.as_ref());
     down.etcd.maintenance_lock = maintenance_lock(2, Purpose::Reboot, 500);
@@ -258,14 +263,14 @@ fn nobody_waits_who_takes_nothing_from_anybody() {
 fn who_was_heard_a_moment_ago_is_not_gone() {
     let mut observed = well(&desired(), 3);
     assert!(observed.heard_lately(MemberId(1)));
-    assert!(!observed.heard_lately(MemberId(9)), "it is no member");
+    assert!(!observed.heard_lately(MemberId(9)), "member 9 is not in the cluster");
     observed.etcd.members = Probe::Unreadable("silent".to_owned());
     assert!(!observed.heard_lately(MemberId(1)));
     observed.etcd.quorum_recently_lost = true;
     assert!(observed.heard_lately(MemberId(1)));
-    // Its own loss is nobody else's.
+    // Losing the only member affects no other machine.
     assert!(!well(&desired(), 1).heard_lately(MemberId(1)));
-    // Others list it, and it never answers for itself: a learner, and one that is down.
+    // A learner and a member that is down do not count, although the other members list them.
     for change in [
         |member: &mut Member| member.learner = true,
         |member: &mut Member| member.applied = Probe::Absent,
@@ -282,12 +287,11 @@ fn who_was_heard_a_moment_ago_is_not_gone() {
 fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
     let desired = desired();
     let ended = "release the maintenance lock";
-    let unwell = "this machine keeps the maintenance lock: its etcd and its API server are not well yet, or not as \
-                  they should be / ";
+    let unwell = "this machine is still holding the maintenance lock: the local etcd member or API server is not yet healthy and up to date / ";
     let unheard =
-        "this machine keeps the maintenance lock: kubelet may not have heard yet of what is new / ";
+        "this machine is still holding the maintenance lock: the kubelet may not have picked up the changed manifest yet / ";
     type Change = fn(&Desired, &mut Observed);
-    let deaf = "this machine keeps the maintenance lock: kubelet does not run, and has not heard of what is new / ";
+    let deaf = "this machine is still holding the maintenance lock: the kubelet is not running, so it has not picked up the changed manifest / ";
     let rows: [(Probe<LockSeen>, Change, &str); 19] = [
         (Probe::Absent, |_, _| {}, "Settled"),
         (
@@ -300,21 +304,22 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
             |_, _| {},
             "Settled",
         ),
-        // Nothing was done about it, or it is over: a later boot, or called off.
+        // The operation never started, finished with a reboot, or was cancelled.
         (maintenance_lock(1, Purpose::Reboot, 0), |_, _| {}, ended),
         (maintenance_lock(1, Purpose::Shutdown, 0), |_, _| {}, ended),
         (maintenance_lock(1, Purpose::Leave, 0), |_, _| {}, ended),
         (
             maintenance_lock(1, Purpose::Reboot, 0),
             |_, seen| seen.orders.going_down = true,
-            "this machine keeps the maintenance lock: it goes down / ",
+            "this machine is still holding the maintenance lock: the machine is about to reboot or shut down / ",
         ),
         (
             maintenance_lock(1, Purpose::Reboot, 0),
             |_, seen| seen.host.on_trial = true,
-            "this machine keeps the maintenance lock: it has yet to prove itself with what it was started with / ",
+            "this machine is still holding the maintenance lock: the machine's trial boot has not passed its health checks yet / ",
         ),
-        // What answers may be the old process; a clock may jump.
+        // For the first minute, the responding process may still be the old one. A clock that moved
+        // backward ends this wait.
         (
             maintenance_lock(1, Purpose::RestartEtcd, 59),
             |_, _| {},
@@ -345,7 +350,7 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
             |desired, seen| changed(seen, desired.etcd.start.as_ref()),
             unwell,
         ),
-        // The old processes answer, and kubelet ends with what is new.
+        // The old processes still respond because the kubelet exits with the new config.
         (
             maintenance_lock(1, Purpose::RestartEtcd, 500),
             |_, seen| {
@@ -374,7 +379,7 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
             |_, seen| seen.kube.node = Probe::Seen(NodeSeen::default()),
             ended,
         ),
-        // It has not begun, and who is missed may need the turn to come back.
+        // The restart has not started, and the unreachable member may need the lock to come back.
         (
             maintenance_lock(1, Purpose::RestartEtcd, 60),
             |desired, seen| {
@@ -402,7 +407,7 @@ fn a_turn_ends_once_the_others_can_count_on_the_machine_again() {
         let said = said(Stage::MaintenanceLock, &desired, &observed);
         assert_eq!(said, expected, "{:?}", observed.etcd.maintenance_lock);
     }
-    // The last of two gives back what it took as one of two.
+    // The last remaining member releases a lock that it acquired when there were two members.
     let mut last = well(&desired, 1);
     last.etcd.maintenance_lock = maintenance_lock(1, Purpose::Reboot, 500);
     assert_eq!(said(Stage::MaintenanceLock, &desired, &last), ended);

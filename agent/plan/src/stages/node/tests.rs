@@ -1,3 +1,5 @@
+//! Tests the stages that manage the pod network, containerd, the kubelet and the Node object.
+
 use machine_config::WORKER_ROLE;
 use serde_json::{Value, json};
 
@@ -122,16 +124,16 @@ fn a_node_without_a_pod_network_says_who_has_to_bring_one() {
     };
     let without = "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady \
                    message:Network plugin returns error: cni plugin not initialized";
-    assert!(said(&none, without).starts_with("install one"));
+    assert!(said(&none, without).starts_with("install a CNI add-on"));
     assert_eq!(said(&none, "kubelet is starting"), "");
     assert_eq!(
         said(&desired(), without),
         "",
-        "the built-in one comes by itself"
+        "the built-in network is installed automatically"
     );
 }
 
-/// What is done to a node that has these taints.
+/// Returns the actions planned for a node that has these taints.
 fn marked(desired: &Desired, taints: &[&str]) -> Vec<String> {
     let taint = |key: &&str| ((*key).to_owned(), String::new(), "NoSchedule".to_owned());
     let node = NodeSeen {
@@ -157,10 +159,10 @@ fn the_roles_taints_follow_the_config_and_others_stay() {
     let free = "cluster:\n  allowSchedulingOnControlPlanes: true\n";
     let free = desired_of(&DOCUMENT.replacen("cluster:\n", free, 1));
     let name = &one.hostname;
-    let off = |key: &str| format!("take taint {key} off node {name}");
+    let off = |key: &str| format!("remove taint {key} from node {name}");
     assert_eq!(marked(&one, &[ROLE, "theirs"]), Vec::<String>::new());
-    assert_eq!(marked(&one, &["theirs"]), [format!("mark node {name}")]);
-    // What an earlier version had, and an earlier config.
+    assert_eq!(marked(&one, &["theirs"]), [format!("update the labels, annotations and taints of node {name}")]);
+    // Taints left by an earlier Kubernetes version or an earlier config are removed.
     assert_eq!(marked(&one, &[ROLE, OLD_ROLE]), [off(OLD_ROLE)]);
     assert_eq!(marked(&free, &[ROLE, "theirs"]), [off(ROLE)]);
 }
@@ -176,7 +178,7 @@ fn a_worker_does_not_try_to_change_its_taints() {
     assert_eq!(marked(&worker, &["theirs"]), Vec::<String>::new());
 }
 
-/// A worker's kubelet may not set its role's label, and a control plane's agent may.
+/// A worker's kubelet may not set its own role label, but a control plane's agent may.
 #[test]
 fn a_worker_asks_for_its_role_and_a_control_plane_names_it() {
     let document = include_str!("../../../../config/tests/documents/accepted/least.yaml");
@@ -241,16 +243,16 @@ fn pods_leave_before_processors_are_given_out_anew() {
     let drains = words(&observed);
     assert_eq!(drains[0], format!("drain node {}", one.hostname));
     assert_eq!(drains[1..], plain);
-    // One that has ended could not end them.
+    // A failed kubelet cannot terminate pods, so the node is not drained.
     let Some(Probe::Seen(unit)) = observed.host.units.get_mut("kubelet.service") else {
-        panic!("no kubelet")
+        panic!("expected an observed kubelet unit")
     };
     unit.active_state = "failed".to_owned();
     assert_eq!(words(&observed), plain);
     unit_runs(&mut observed);
     settle(&other, &mut observed, 0);
     let node = observed.kube.node.seen().unwrap();
-    assert!(!node.cordoned_here, "others come again");
+    assert!(!node.cordoned_here, "the node must be uncordoned afterward");
 }
 
 fn unit_runs(observed: &mut Observed) {

@@ -1,3 +1,5 @@
+//! Tests the steps and safety checks of machine operations: reboot, shutdown and reset.
+
 use super::*;
 use crate::drain::{DrainLimits, Drainer, NodePod};
 use crate::machine_order::MachineVerb;
@@ -7,7 +9,8 @@ use crate::reset::Wipe;
 use crate::stages::maintenance_lock::tests::{desired, maintenance_lock as lock, well};
 use crate::stages::{Stage, verdict};
 
-/// One of three, which holds the lock.
+/// Returns the state of one of three control planes that has a pending operation and holds the
+/// maintenance lock.
 fn ordered(verb: MachineVerb) -> Observed {
     let mut observed = well(&desired(), 3);
     observed.etcd.maintenance_lock = lock(1, verb.purpose(), 1);
@@ -25,7 +28,8 @@ fn ordered(verb: MachineVerb) -> Observed {
     observed
 }
 
-/// The same before its last step.
+/// Like `with_operation`, but just before the last step: the node is drained and its API server is
+/// stopped.
 fn stopped(verb: MachineVerb) -> Observed {
     let mut observed = ordered(verb);
     open(&mut observed).drain = Some(Drain::default());
@@ -65,18 +69,18 @@ fn members(observed: &mut Observed) -> &mut Vec<crate::membership::Member> {
 
 #[test]
 fn each_step_down_is_taken_under_the_lock() {
-    let keep = "keep the maintenance lock, to reboot";
+    let keep = "renew the maintenance lock, to reboot";
     let mut observed = ordered(MachineVerb::Reboot);
     assert_eq!(said(&observed), format!("{keep} | drain (o)"));
     open(&mut observed).drain = Some(Drain::default());
     let stops = "stop controller manager and scheduler (o) | stop the API server (o)";
     assert_eq!(said(&observed), format!("{keep} | {stops}"));
     observed.orders.retire = Retire::ApiServer;
-    assert_eq!(said(&observed), format!("{keep} | go down (o)"));
+    assert_eq!(said(&observed), format!("{keep} | reboot or power off the machine (o)"));
     observed.etcd.maintenance_lock = Probe::Absent;
-    assert_eq!(said(&observed), "take the maintenance lock, to reboot");
+    assert_eq!(said(&observed), "acquire the maintenance lock, to reboot");
     open(&mut observed).committed = true;
-    assert_eq!(said(&observed), "waits: this machine goes down");
+    assert_eq!(said(&observed), "waits: this machine is about to reboot or shut down");
 }
 
 #[test]
@@ -91,7 +95,7 @@ fn a_disruption_budget_holds_the_machine_too_where_it_is_asked_to() {
             600,
             "drain (o), 1 pod left; cannot evict /: db holds it",
         ),
-        (660, true, 600, "call o off: cannot evict /: db holds it"),
+        (660, true, 600, "cancel o: cannot evict /: db holds it"),
     ] {
         let mut observed = ordered(MachineVerb::Shutdown);
         open(&mut observed).order.budget_seconds = budget_seconds;
@@ -116,12 +120,12 @@ fn a_disruption_budget_holds_the_machine_too_where_it_is_asked_to() {
 fn a_machine_that_is_needed_after_all_stays_unless_it_is_forced() {
     type Change = fn(&mut Observed);
     let reasons: [(&str, Change); 3] = [
-        // Its member runs on without its directory, and is counted.
-        ("2 are needed", |o| {
+        // The member keeps running without its data directory, and still counts toward quorum.
+        ("a quorum needs 2", |o| {
             members(o)[2].applied = Probe::Absent;
             o.etcd.data = Probe::Absent;
         }),
-        ("2 are needed", |o| members(o)[2].applied = Probe::Absent),
+        ("a quorum needs 2", |o| members(o)[2].applied = Probe::Absent),
         ("cp2 holds", |o| {
             o.etcd.maintenance_lock = lock(2, Purpose::Reboot, 1)
         }),
@@ -130,13 +134,13 @@ fn a_machine_that_is_needed_after_all_stays_unless_it_is_forced() {
         for (why, change) in reasons {
             let mut observed = stopped(verb.clone());
             change(&mut observed);
-            for (idle, begins) in [(Duration::ZERO, "waits: "), (REFUSED, "call o off: ")] {
+            for (idle, begins) in [(Duration::ZERO, "waits: "), (REFUSED, "cancel o: ")] {
                 open(&mut observed).idle = idle;
                 let said = said(&observed);
                 assert!(said.starts_with(begins) && said.contains(why), "{said}");
             }
             open(&mut observed).order.force = true;
-            assert_eq!(said(&observed), "go down (o)");
+            assert_eq!(said(&observed), "reboot or power off the machine (o)");
         }
     }
 }
@@ -145,7 +149,7 @@ fn a_machine_that_is_needed_after_all_stays_unless_it_is_forced() {
 fn a_silent_etcd_holds_a_reboot_only_while_that_is_new() {
     let mut observed = stopped(MachineVerb::Reboot);
     observed.etcd.members = Probe::Unreadable("silence".to_owned());
-    assert_eq!(said(&observed), "go down (o)");
+    assert_eq!(said(&observed), "reboot or power off the machine (o)");
     observed.etcd.quorum_recently_lost = true;
     let mut desired = desired();
     desired.control_planes = vec![[192, 0, 2, 9].into(), [192, 0, 2, 8].into()];
@@ -169,7 +173,7 @@ fn a_member_that_has_only_its_name_is_neither_taken_out_nor_left_without_data() 
     members(&mut observed)[0].name = "own".to_owned();
     members(&mut observed)[0].peer_urls = vec!["https://192.0.2.77:2380".to_owned()];
     assert!(
-        said(&observed).starts_with("waits: cannot tell whether"),
+        said(&observed).starts_with("waits: cannot confirm that etcd member"),
         "{}",
         said(&observed)
     );
@@ -177,26 +181,26 @@ fn a_member_that_has_only_its_name_is_neither_taken_out_nor_left_without_data() 
 
 #[test]
 fn etcds_data_goes_only_after_its_member() {
-    assert!(!said(&stopped(reset(false))).contains("out, by order"));
+    assert!(!said(&stopped(reset(false))).contains("from the cluster, as requested"));
     let mut observed = stopped(reset(true));
-    assert!(said(&observed).ends_with("out, by order | go down (o)"));
-    // Of two neither may reboot, and either may leave.
+    assert!(said(&observed).ends_with("from the cluster, as requested | reboot or power off the machine (o)"));
+    // With two members neither may reboot, but either may leave.
     members(&mut observed).pop();
-    assert!(said(&observed).ends_with("out, by order | go down (o)"));
+    assert!(said(&observed).ends_with("from the cluster, as requested | reboot or power off the machine (o)"));
     members(&mut observed).remove(0);
-    assert_eq!(said(&observed), "go down (o)");
-    // As in the first minutes after a power cut.
+    assert_eq!(said(&observed), "reboot or power off the machine (o)");
+    // No member responds, as in the first minutes after a power loss.
     observed.etcd.members = Probe::Unreadable("silence".to_owned());
     open(&mut observed).idle = REFUSED;
     assert!(said(&observed).starts_with("waits: cannot leave etcd"));
     open(&mut observed).idle = STUCK;
-    assert!(said(&observed).starts_with("call o off: cannot leave etcd"));
+    assert!(said(&observed).starts_with("cancel o: cannot leave etcd"));
     open(&mut observed).idle = Duration::ZERO;
     (observed.etcd.data, observed.etcd.membership) = (Probe::Absent, Probe::Absent);
-    assert_eq!(said(&observed), "go down (o)");
+    assert_eq!(said(&observed), "reboot or power off the machine (o)");
     observed.orders.bootstrap_ordered = true;
     assert_eq!(
         said(&observed),
-        "call o off: this machine was ordered to bootstrap"
+        "cancel o: this machine has a pending bootstrap request"
     );
 }

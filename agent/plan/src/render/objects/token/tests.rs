@@ -1,3 +1,5 @@
+//! Tests the validation of bootstrap tokens and the Secrets rendered for them.
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::*;
@@ -14,7 +16,7 @@ fn made(usages: &[&str], groups: &[&str]) -> Result<BootstrapToken, TokenFault> 
     BootstrapToken::new(token, None, String::new(), &words(usages), words(groups))
 }
 
-/// By name.
+/// Returns the decoded data of the token's Secret, sorted by key.
 fn data(token: &BootstrapToken) -> Vec<(String, String)> {
     let object = token.object();
     let data = object["data"].as_object().unwrap();
