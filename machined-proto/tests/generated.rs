@@ -1,8 +1,8 @@
-//! The committed code is what the protobuf files say. `UPDATE=1` rewrites it.
+//! Checks that the committed code matches the protobuf files. `UPDATE=1` regenerates it.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "a torn file here is made again by the next run"
+    reason = "the next run regenerates a partially written file"
 )]
 
 use std::path::Path;

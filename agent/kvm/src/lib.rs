@@ -121,7 +121,7 @@ fn found(program: &str) -> Option<PathBuf> {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "a test's files may be torn")]
+#[allow(clippy::disallowed_methods, reason = "test files need no atomic writes")]
 mod tests {
     use std::os::unix::fs::symlink;
 
@@ -141,7 +141,7 @@ mod tests {
         let cache = folder.path();
         std::fs::write(cache.join("qemu"), "one").unwrap();
         assert!(!host(cache, "b1").runs_none());
-        // A host that was too busy to tell.
+        // A slow emulated boot means that the host was busy, so nothing is cached.
         host(cache, "b1").remember(Duration::from_secs(150));
         assert!(!host(cache, "b1").runs_none());
         host(cache, "b1").remember(SOON);
@@ -153,7 +153,7 @@ mod tests {
             "another device"
         );
         std::fs::write(cache.join("qemu"), "another").unwrap();
-        assert!(!host(cache, "b1").runs_none(), "another program");
+        assert!(!host(cache, "b1").runs_none(), "another QEMU binary");
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
         std::fs::write(&elsewhere, &whole).unwrap();
         std::fs::remove_file(&host.path).unwrap();
         symlink(&elsewhere, &host.path).unwrap();
-        assert!(!host.runs_none(), "a link");
+        assert!(!host.runs_none(), "a symlink must be ignored");
         host.remember(SOON);
         assert!(host.runs_none());
     }

@@ -363,7 +363,7 @@ mod tests {
                 .choose(Some("three"))
                 .unwrap_err()
                 .message
-                .contains("it has: one")
+                .contains("available: one")
         );
     }
 

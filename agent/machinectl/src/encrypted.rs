@@ -56,7 +56,7 @@ pub fn plain(mut file: File, path: &Path, identity: Option<&Path>) -> Result<Fil
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "a test's own files")]
+#[allow(clippy::disallowed_methods, reason = "test files need no atomic writes")]
 mod tests {
     use std::io::Write;
 
@@ -100,7 +100,7 @@ mod tests {
         assert!(missing.next.unwrap().contains("--identity"));
         let wrong = read("a.age", Some("other")).unwrap_err().message;
         assert!(
-            wrong.starts_with("decrypt ") && !wrong.contains('\n'),
+            wrong.starts_with("cannot decrypt ") && !wrong.contains('\n'),
             "{wrong}"
         );
         assert!(read("a.age", Some("a")).is_err() && read("a.age", Some("no")).is_err());

@@ -306,7 +306,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn mode(path: &Path) -> u32 {
-        path.metadata().expect("file is there").permissions().mode() & 0o777
+        path.metadata().expect("the file exists").permissions().mode() & 0o777
     }
 
     #[test]
@@ -330,7 +330,7 @@ mod tests {
         let path = dir.path().join("secrets.yaml");
         write_new(&path, b"first", Access::Owner, false).unwrap();
         let failure = write_new(&path, b"second", Access::Owner, false).unwrap_err();
-        assert!(failure.message.contains("exists already"), "{failure}");
+        assert!(failure.message.contains("already exists"), "{failure}");
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
         write_new(&path, b"second", Access::Owner, true).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"second");
@@ -351,10 +351,10 @@ mod tests {
         let mode = rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR;
         rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, mode, 0).unwrap();
         for (path, why) in [
-            (Path::new("/dev/null"), "no regular file"),
-            (&pipe, "no regular file"),
-            (&nowhere, "a link that leads to no file"),
-            (dir.path(), "a folder"),
+            (Path::new("/dev/null"), "not a regular file"),
+            (&pipe, "not a regular file"),
+            (&nowhere, "a dangling symlink"),
+            (dir.path(), "a directory"),
         ] {
             let refused = write_new(path, b"new", Access::Owner, true).unwrap_err();
             assert!(refused.message.contains(why), "{refused}");
@@ -378,7 +378,7 @@ mod tests {
         let failure = read(Path::new("/nowhere/at/all.yaml")).unwrap_err();
         assert_eq!(
             failure.message,
-            "read /nowhere/at/all.yaml: no such file or folder"
+            "cannot read /nowhere/at/all.yaml: no such file or directory"
         );
     }
 }

@@ -157,24 +157,24 @@ mod tests {
         };
         let work = |target: Target| async move {
             match target.label() {
-                "b" => Err(Failure::unreachable("b is away").next("look at it")),
+                "b" => Err(Failure::unreachable("b is unreachable").next("check its console")),
                 _ => Ok(()),
             }
         };
         let done = one_by_one(names(&["a", "b", "c", "d"]), work).await;
         assert_eq!(done.outcomes.len(), 2);
-        let failure = done.conclude(Some("go on".to_owned())).unwrap_err();
+        let failure = done.conclude(Some("run the command again".to_owned())).unwrap_err();
         assert_eq!(failure.kind, Kind::Unreachable);
         assert_eq!(
             failure.message,
-            "b is away\n  next: look at it\nnot begun: c, d"
+            "b is unreachable\n  next: check its console\nmachines not started: c, d"
         );
-        assert_eq!(failure.next.as_deref(), Some("go on"));
-        // Nobody is left: what the machine says is next.
+        assert_eq!(failure.next.as_deref(), Some("run the command again"));
+        // If no machines remain, the failed machine's own next step is used.
         let done = one_by_one(names(&["a", "b"]), work).await;
         let failure = done.conclude(None).unwrap_err();
-        assert_eq!(failure.message, "b is away");
-        assert_eq!(failure.next.as_deref(), Some("look at it"));
+        assert_eq!(failure.message, "b is unreachable");
+        assert_eq!(failure.next.as_deref(), Some("check its console"));
         assert!(
             one_by_one(names(&["a", "c"]), work)
                 .await
@@ -191,7 +191,7 @@ mod tests {
             .collect();
         let outcomes = ask(targets, |target| async move {
             match target.label() {
-                "b" => Err(Failure::unreachable("b is away")),
+                "b" => Err(Failure::unreachable("b is unreachable")),
                 name => Ok(name.to_owned()),
             }
         })

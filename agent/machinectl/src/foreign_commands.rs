@@ -140,7 +140,7 @@ mod tests {
     fn commands_of_elsewhere_are_answered_and_ours_are_none_of_them() {
         let reset = said("machinectl wipe disk sda").unwrap();
         assert!(reset.contains("machinectl reset"), "{reset}");
-        assert!(said("machinectl ssh cp1").unwrap().contains("no SSH"));
+        assert!(said("machinectl ssh cp1").unwrap().contains("no shell or SSH"));
         let talosctls = said("machinectl gen config lab https://192.0.2.3:6443/ -o out").unwrap();
         assert!(
             talosctls.contains(

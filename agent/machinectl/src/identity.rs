@@ -176,10 +176,10 @@ mod tests {
         let (context, facts) = holding(ClientRole::Reader, 30);
         let told = renewal(&context, &facts);
         assert!(
-            told.starts_with("ask for a new one") && told.ends_with("--role reader --user kim"),
+            told.starts_with("ask whoever has the cluster's secrets") && told.ends_with("--role reader --user kim"),
             "{told}"
         );
         let (context, facts) = holding(ClientRole::Admin, 365);
-        assert!(renewal(&context, &facts).starts_with("machinectl context add demo --secrets"));
+        assert!(renewal(&context, &facts).starts_with("issue a new client certificate from the cluster's secrets: machinectl context add demo --secrets"));
     }
 }

@@ -327,7 +327,7 @@ mod tests {
             taken_back(&target, Goal::Applied(2), last.as_ref(), &at(now)).is_err()
         };
         assert!(ends(Some(2), 1));
-        // Not there yet, or replaced by a newer one.
+        // The generation is not active yet, or a newer generation has replaced it.
         assert!(!ends(None, 1) && !ends(Some(1), 1) && !ends(Some(2), 3));
     }
 
@@ -359,10 +359,11 @@ mod tests {
             assert_eq!(
                 ends(Goal::Applied(3), &with(name, true)),
                 None,
-                "an earlier one's"
+                "the condition belongs to an earlier generation"
             );
             assert_eq!(ends(Goal::Ready, &with(name, true)), None);
-            // Whoever has corrected it hears nothing of before.
+            // Until the machine has settled, the condition may stem from a setting that has just
+            // been corrected.
             assert_eq!(ends(Goal::Applied(2), &with(name, false)), None);
         }
         assert_eq!(ends(Goal::Applied(2), &with("backup-failed", true)), None);
@@ -379,7 +380,7 @@ mod tests {
             reached(Goal::Applied(2), &waiting),
             Some(Reached::NeedsBootstrap)
         );
-        // As a value: then no sentence counts.
+        // If the agent reports a cause, the message text is ignored.
         let mut told = waiting.clone();
         told.stages[1].cause = "needs-bootstrap".into();
         told.stages[1].message = "in other words".into();
@@ -391,7 +392,7 @@ mod tests {
             looked_at: 1,
             ..told.clone()
         };
-        assert_eq!(reached(Goal::Applied(2), &before), None, "of generation 1");
+        assert_eq!(reached(Goal::Applied(2), &before), None, "the stages describe generation 1");
         told.stages[1].cause = "needs-help".into();
         assert_eq!(reached(Goal::Applied(2), &told), None);
         assert_eq!(reached(Goal::Applied(3), &waiting), None);

@@ -1,8 +1,9 @@
-//! Files and words that people bring from elsewhere. No machine is needed.
+//! Tests how machinectl handles hand-written configs, other tools' files and URLs. No machine is
+//! needed.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod common;
@@ -18,7 +19,7 @@ fn home() -> TempDir {
     home
 }
 
-/// Runs it and gives exit code, standard output and standard error.
+/// Runs machinectl and returns its exit code, standard output and standard error.
 fn run(home: &TempDir, args: &str) -> (i32, String, String) {
     common::ran(common::at_home(home.path()).args(args.split_whitespace()))
 }
@@ -74,13 +75,13 @@ fn files_of_other_tools_are_named() {
         ("#!/bin/bash\napt-get update\n", "is a script"),
         (
             "version: 2\nethernets: {eth0: {dhcp4: true}}\n",
-            "is for netplan or cloud-init",
+            "is a netplan or cloud-init network config",
         ),
         (
             "machine:\n  hostname: {{ name }}\n",
-            "is a template, and no YAML yet",
+            "is an unrendered template, not valid YAML",
         ),
-        ("clusterName: a\nnodes: []\n", "is talhelper's list"),
+        ("clusterName: a\nnodes: []\n", "is a talhelper cluster config"),
     ] {
         std::fs::write(home.path().join("file.yaml"), text).unwrap();
         let (code, _, told) = run(&home, "validate file.yaml");
@@ -95,7 +96,7 @@ fn an_endpoint_is_spelled_where_it_is_a_url() {
     for (url, right) in [
         ("https://192.0.2.3:6443/", "write 192.0.2.3:6443"),
         ("https://[2001:db8::1]:6443", "write [2001:db8::1]:6443"),
-        ("https://api.example", "write api.example:6443, or port 443"),
+        ("https://api.example", "write api.example:6443, or use port 443"),
     ] {
         let (code, _, told) = run(&home, &format!("{words} {url}"));
         assert!(code != 0 && told.contains(right), "{url}: {told}");
@@ -121,7 +122,7 @@ fn a_config_and_its_patch_become_one_machine_with_its_passwords() {
     for name in ["cp2.yaml", "secrets.yaml"] {
         assert!(read(name).contains("password: hidden1"), "{name}");
     }
-    // Secrets that are there are not written to.
+    // An existing secrets file is not modified.
     std::fs::write(
         home.path().join("other.yaml"),
         config.replace("hidden1", "hidden2"),
@@ -134,6 +135,6 @@ fn a_config_and_its_patch_become_one_machine_with_its_passwords() {
     );
     assert!(
         read("cp1.yaml").contains("hidden1"),
-        "one cluster has one user"
+        "all machines of a cluster share the proxy credentials"
     );
 }

@@ -1,9 +1,9 @@
-//! The command line as people type it, the obvious mistakes first. No machine is needed.
+//! Tests the machinectl commands that need no machine, including common mistakes.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod common;
@@ -14,7 +14,7 @@ use std::path::Path;
 use assert_cmd::Command;
 use tempfile::TempDir;
 
-/// Runs it and gives exit code, standard output and standard error.
+/// Runs machinectl and returns its exit code, standard output and standard error.
 fn run(home: &TempDir, args: &[&str]) -> (i32, String, String) {
     common::ran(common::at_home(home.path()).args(args))
 }
@@ -193,7 +193,7 @@ fn a_cluster_is_made_from_a_few_words_and_is_valid() {
     assert_eq!(out.lines().count(), 2, "{out}");
     let worker = std::fs::read_to_string(dir.join("w1.yaml")).unwrap();
     let keys = worker.matches("BEGIN PRIVATE KEY").count();
-    assert_eq!(keys, 1, "a worker gets its own identity's key and no other");
+    assert_eq!(keys, 1, "a worker's config must contain only its own private key");
     let shown = good(&home, &["context", "show"]);
     assert!(
         shown.contains("user: ann") && !shown.contains("PRIVATE"),
@@ -212,7 +212,7 @@ fn nothing_is_overwritten_by_a_second_run() {
     let (code, _, err) = run(&home, &["gen", "secrets"]);
     assert_eq!(code, 2);
     assert!(
-        err.contains("exists already") && err.contains("--force"),
+        err.contains("already exists") && err.contains("--force"),
         "{err}"
     );
     assert_eq!(std::fs::read(&path).unwrap(), before);
@@ -272,11 +272,11 @@ fn missing_files_and_folders_are_named() {
     let (code, _, err) = run(&home, &["validate", "nowhere.yaml"]);
     assert_eq!(
         (code, err.as_str()),
-        (2, "error: read nowhere.yaml: no such file or folder\n")
+        (2, "error: cannot read nowhere.yaml: no such file or directory\n")
     );
     let (code, _, err) = run(&home, &["validate", "."]);
-    assert!(code == 2 && err.contains("has no YAML file"), "{err}");
-    // All of a folder's are checked, and also against each other.
+    assert!(code == 2 && err.contains("contains no YAML files"), "{err}");
+    // All files in a directory are validated, individually and against each other.
     demo(&home);
     let out = good(&home, &["validate", "demo"]);
     assert_eq!(out.lines().count(), 3, "{out}");
@@ -298,7 +298,7 @@ fn without_a_context_the_way_to_one_is_told() {
         assert!(err.contains("no context") && err.contains("next:"), "{err}");
     }
     let (code, _, err) = run(&home, &["-c", "demo", "status"]);
-    assert!(code == 2 && err.contains("no context demo"), "{err}");
+    assert!(code == 2 && err.contains("no context named demo"), "{err}");
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn a_wrong_address_is_told_in_plain_words() {
     demo(&home);
     let (code, _, err) = run(&home, &["status", "-n", "cp1"]);
     assert_eq!(code, 4, "{err}");
-    assert!(err.contains("connection was refused"), "{err}");
+    assert!(err.contains("connection refused"), "{err}");
     let (code, out, _) = run(&home, &["status", "-n", "cp1", "-o", "json"]);
     assert_eq!(code, 4);
     let value: serde_json::Value = serde_json::from_str(&out).unwrap();
@@ -341,11 +341,11 @@ fn a_node_that_the_context_does_not_know_is_said_so() {
     let (code, _, err) = run(&home, &["status", "-n", "localhost:1"]);
     assert_eq!(code, 4, "{err}");
     assert!(
-        err.contains("context demo knows no node localhost (it knows cp1)")
+        err.contains("context demo has no node named localhost (known nodes: cp1)")
             && err.contains("-n localhost=ADDRESS"),
         "{err}"
     );
-    // Another context knows it.
+    // Another context has a node with that name.
     let add = [
         "context",
         "add",
@@ -359,7 +359,7 @@ fn a_node_that_the_context_does_not_know_is_said_so() {
     good(&home, &add);
     let (_, _, err) = run(&home, &["status", "-n", "localhost:1"]);
     assert!(
-        err.contains("context other knows one: --context other"),
+        err.contains("context other has a node with that name: --context other"),
         "{err}"
     );
 }
@@ -388,9 +388,9 @@ fn the_wrong_file_is_not_sent() {
     demo(&home);
     let (code, _, err) = run(&home, &["apply-config", "-n", "cp1", "-f", "demo/w1.yaml"]);
     assert_eq!(code, 3, "{err}");
-    assert!(err.contains("is for w1, not for cp1"), "{err}");
+    assert!(err.contains("is for machine w1, not for cp1"), "{err}");
     let (code, _, err) = run(&home, &["apply-config", "-f", "demo/w1.yaml"]);
-    assert!(code == 2 && err.contains("knows no node w1"), "{err}");
+    assert!(code == 2 && err.contains("has no node named w1"), "{err}");
     let (code, _, err) = run(
         &home,
         &[
@@ -404,7 +404,7 @@ fn the_wrong_file_is_not_sent() {
         ],
     );
     assert!(
-        code == 2 && err.contains("1 documents for 2 machines"),
+        code == 2 && err.contains("got 1 configs for 2 machines"),
         "{err}"
     );
 }
@@ -471,7 +471,7 @@ fn rendering_takes_the_address_that_a_config_leaves_no_choice_of() {
         std::fs::write(&config, text.replacen("machine:\n", &machine, 1)).unwrap();
         let (code, out, err) = run(&home, &["render", "demo/cp1.yaml"]);
         assert_eq!(code, 0, "{err}");
-        assert_eq!(!err.contains("stands for it"), known, "{network}: {err}");
+        assert_eq!(!err.contains("as a placeholder"), known, "{network}: {err}");
         assert_eq!(out.contains("10.7.0.15:2379"), known, "{network}");
     }
 }
@@ -528,7 +528,7 @@ fn an_enrolment_bundle_is_leaf_authority_key() {
     assert_eq!(
         run(&home, &["gen", "enrolment", "cp1"]).0,
         2,
-        "twice in a row"
+        "a second run must not overwrite the bundle"
     );
 }
 
@@ -601,16 +601,17 @@ fn local_clusters_need_an_image_and_a_plain_name() {
         "{err}"
     );
     let (code, _, err) = run(&home, &["cluster", "create", "--image", "."]);
-    assert!(code == 2 && err.contains("it has no vmlinuz"), "{err}");
+    assert!(code == 2 && err.contains("has no file vmlinuz"), "{err}");
     let (code, _, err) = run(&home, &["cluster", "destroy", "../x"]);
-    assert!(code == 2 && err.contains("no name for a cluster"), "{err}");
+    assert!(code == 2 && err.contains("invalid cluster name"), "{err}");
     assert_eq!(run(&home, &["cluster", "destroy", "local"]).0, 2);
     assert_eq!(good(&home, &["cluster", "list", "-o", "json"]), "[]\n");
 }
 
-/// A process with this among its arguments, until its input ends.
+/// Starts a process that has `argument` on its command line and runs until its standard input is
+/// closed.
 fn sleeping(argument: &Path) -> std::process::Child {
-    // Blocks without a child of its own, which would outlive it.
+    // The shell blocks without starting a child process, which would outlive it.
     let script = "echo begun; read line; true";
     let mut shell = std::process::Command::new("sh")
         .args(["-c", script])
@@ -619,7 +620,7 @@ fn sleeping(argument: &Path) -> std::process::Child {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    // `spawn` returns when the old memory is left, a moment before the kernel knows the new arguments.
+    // Wait for output, because `spawn` returns just before the kernel exposes the new command line.
     let mut said = [0; 5];
     std::io::Read::read_exact(&mut shell.stdout.take().unwrap(), &mut said).unwrap();
     shell
@@ -656,12 +657,13 @@ fn destroy_ends_only_processes_that_belong_to_the_cluster() {
     let state = serde_json::json!({ "name": "local", "sharedPort": null,
         "machines": [machine("cp1"), machine("w1")] });
     std::fs::write(folder.join("cluster.json"), state.to_string()).unwrap();
-    // One names its pidfile, as QEMU does; the other is a stranger that got an old number.
+    // The first process has its pidfile among its arguments, as QEMU does. The second is an
+    // unrelated process that reused a stale PID.
     let mut ours = sleeping(&folder.join("cp1.pid"));
     let mut stranger = sleeping(Path::new("elsewhere"));
     std::fs::write(folder.join("cp1.pid"), format!("{}\n", ours.id())).unwrap();
     std::fs::write(folder.join("w1.pid"), format!("{}\n", stranger.id())).unwrap();
-    // `wait` would close its end, and the shell would read that.
+    // Keep standard input open: `wait` would close it, and the shell would exit.
     let held = (ours.stdin.take(), stranger.stdin.take());
     let list = good(&home, &["cluster", "list"]);
     assert!(
@@ -673,7 +675,7 @@ fn destroy_ends_only_processes_that_belong_to_the_cluster() {
     assert!(!waiting.join().unwrap().success());
     assert!(
         stranger.try_wait().unwrap().is_none(),
-        "the stranger lives on"
+        "the unrelated process must keep running"
     );
     drop(held);
     stranger.kill().unwrap();
@@ -691,7 +693,7 @@ fn a_further_worker_needs_the_clusters_secrets_and_leaves_its_context_whole() {
         run(&home, &[&words[..], &["--workers", worker], rest].concat())
     };
     let (code, _, err) = further("w9", &["-o", "new"]);
-    assert!(code == 2 && err.contains("no control plane"), "{err}");
+    assert!(code == 2 && err.contains("needs at least one control plane"), "{err}");
     let secrets = ["--secrets", "demo/secrets.yaml", "-o"];
     let kept = std::fs::read(home.path().join("demo/secrets.yaml")).unwrap();
     let (code, _, err) = further("secrets", &[&secrets[..], &["demo", "--force"]].concat());
@@ -713,15 +715,16 @@ fn a_further_worker_needs_the_clusters_secrets_and_leaves_its_context_whole() {
     assert!(!before.is_empty() && before.iter().all(|node| after.contains(node)));
     assert!(after.contains(&"\"w9\"".to_owned()), "{after:?}");
 
-    // Of a whole cluster's secrets a worker's file takes its part. What is wrong with them is said where it stands.
+    // A worker's config takes its subset of the full cluster secrets. Problems in the secrets are
+    // reported at their position in the secrets file.
     let stream = std::fs::read_to_string(home.path().join("w9/w9.yaml")).unwrap();
     let (config, _) = stream.split_once("---\n").unwrap();
     std::fs::write(home.path().join("bare.yaml"), config).unwrap();
-    // A file that adds nothing is no cluster's secrets.
+    // A file with only comments is rejected as a secrets file.
     std::fs::write(home.path().join("none.yaml"), "# later\n").unwrap();
     let (code, _, err) = run(&home, &["validate", "bare.yaml", "--secrets", "none.yaml"]);
     assert!(
-        code == 3 && err.contains("none.yaml: there are no secrets"),
+        code == 3 && err.contains("none.yaml: the file contains no cluster secrets"),
         "{err}"
     );
     let words = ["validate", "bare.yaml", "--secrets", "demo/secrets.yaml"];
@@ -777,14 +780,14 @@ fn an_etcd_outside_the_cluster_is_named_and_its_client_is_part_of_the_secrets() 
     let endpoints = "--etcd-endpoints=https://192.0.2.21:2379,https://192.0.2.22:2379";
     let (code, _, err) = run(&home, &[&words[..], &[endpoints]].concat());
     assert_eq!(code, 0, "{err}");
-    assert!(err.contains("warning: 2 members of etcd"), "{err}");
+    assert!(err.contains("warning: an etcd cluster of 2 members"), "{err}");
     let made = std::fs::read_to_string(home.path().join("demo/cp1.yaml")).unwrap();
     assert!(made.contains("externalEtcd:") && !made.contains("etcdCA:"));
     let (code, out, err) = run(&home, &["validate", "demo/cp1.yaml"]);
     assert!(code == 0 && out.contains("valid"), "{err}");
-    assert!(err.contains("warning: demo/cp1.yaml: 2 members"), "{err}");
+    assert!(err.contains("warning: demo/cp1.yaml: an etcd cluster of 2 members"), "{err}");
 
-    // Not of the secrets of a cluster that has none.
+    // Secrets without external etcd credentials are rejected.
     good(&home, &["gen", "secrets", "-o", "own.yaml"]);
     let words = words.map(|word| {
         word.replace("secrets.yaml", "own.yaml")
@@ -807,7 +810,7 @@ fn an_etcd_outside_the_cluster_is_named_and_its_client_is_part_of_the_secrets() 
         even,
     ];
     let (code, _, err) = run(&home, &new);
-    assert!(code == 0 && err.contains("warning: 2 members"), "{err}");
+    assert!(code == 0 && err.contains("warning: an etcd cluster of 2 members"), "{err}");
 }
 
 #[test]
@@ -850,7 +853,7 @@ fn machines_of_role_etcd_are_named_with_their_addresses() {
     };
     let nodes = "--etcd-nodes=etcd1=10.0.2.21,etcd2=10.0.2.22";
     let (code, _, err) = with(&["--control-planes=cp1", nodes]);
-    assert!(code == 0 && err.contains("warning: 2 members"), "{err}");
+    assert!(code == 0 && err.contains("warning: an etcd cluster of 2 members"), "{err}");
     let read = |name: &str| std::fs::read_to_string(home.path().join(name)).unwrap();
     let (etcd, cp) = (read("demo/etcd1.yaml"), read("demo/cp1.yaml"));
     for made in [&etcd, &cp] {
@@ -870,7 +873,7 @@ fn machines_of_role_etcd_are_named_with_their_addresses() {
     let servers = "--etcd-servers=https://10.0.2.21:2379,https://10.0.2.22:2379";
     assert!(out.contains(servers), "{out}{err}");
 
-    // One more control plane of it, later.
+    // Add another control plane to the existing cluster.
     let later = [
         "--control-planes=cp2",
         "--secrets=demo/secrets.yaml",
@@ -903,12 +906,13 @@ fn machines_of_a_folder_are_of_one_cluster_and_agree() {
     ));
     assert_eq!(code, 2, "{err}");
     assert!(
-        err.contains("cluster.networking.serviceSubnet: 172.30.0.0/16 there"),
+        err.contains("cluster.networking.serviceSubnet: 172.30.0.0/16 in the existing config"),
         "{err}"
     );
     let (code, _, err) = run(&format!("{begin} --workers w1"));
     assert_eq!(code, 0, "{err}");
-    // Who comes later is told where the others are, though only one is named.
+    // A control plane that is added later lists the existing control planes too, although the
+    // command names only the new machine.
     let grown = begin.replace("--output demo", "--output grown");
     let (code, _, err) = run(&format!(
         "{grown} --control-planes cp1=10.0.0.1,cp2=10.0.0.2"
@@ -919,18 +923,18 @@ fn machines_of_a_folder_are_of_one_cluster_and_agree() {
     let last = std::fs::read_to_string(home.path().join("grown/cp3.yaml")).unwrap();
     let config = machine_config::read(last.as_bytes()).unwrap().config;
     assert_eq!(config.control_planes().len(), 3, "{last}");
-    // The configs may be the only copy of its keys that is left.
+    // The configs may hold the last copy of the cluster's keys, so they must not be replaced.
     let demo = home.path().join("demo");
     let kept = std::fs::read(demo.join("cp1.yaml")).unwrap();
     std::fs::rename(demo.join("secrets.yaml"), home.path().join("safe.yaml")).unwrap();
     for more in ["--control-planes cp1 --force", "--control-planes cp4"] {
         let (code, _, err) = run(&format!("{begin} --service-subnet 172.30.0.0/16 {more}"));
         assert_eq!(code, 2, "{err}");
-        assert!(err.contains("is of another cluster"), "{err}");
+        assert!(err.contains("belongs to another cluster"), "{err}");
     }
     assert_eq!(std::fs::read(demo.join("cp1.yaml")).unwrap(), kept);
     assert!(!demo.join("secrets.yaml").exists() && !demo.join("cp4.yaml").exists());
-    // By hand it may still be said otherwise.
+    // A manual edit can still make the configs disagree, which `validate` reports as a warning.
     let text = String::from_utf8(kept).unwrap();
     let other = text.replace("172.30.0.0/16", "172.31.0.0/16");
     std::fs::write(
@@ -941,7 +945,7 @@ fn machines_of_a_folder_are_of_one_cluster_and_agree() {
     let (code, _, err) = run("validate demo/cp1.yaml demo/cp2.yaml");
     assert_eq!(code, 0, "{err}");
     assert!(
-        err.contains("serviceSubnet is 172.31.0.0/16, and 172.30.0.0/16 in"),
+        err.contains("serviceSubnet is 172.31.0.0/16 here, but 172.30.0.0/16 in"),
         "{err}"
     );
 }
@@ -955,50 +959,50 @@ fn machines_have_addresses_of_their_own_and_doubts_are_told() {
         (
             "cp1=10.0.0.11,cp2=10.0.0.11 --endpoint api.example",
             true,
-            "at the same address",
+            "have the same address",
         ),
         (
             "cp1=10.0.0.11 --virtual-ip 10.0.0.11",
             true,
-            "at the virtual IP",
+            "the same address as the virtual IP",
         ),
-        ("cp1=10.0.0.11 --endpoint nowhere/", true, "is a URL"),
+        ("cp1=10.0.0.11 --endpoint nowhere/", true, "must be host:port, not a URL"),
         (
             "cp1=10.0.0.11 --endpoint api.example --workers w1=10.244.3.3",
             false,
-            "w1 is at 10.244.3.3, and 10.244.0.0/16 is for pods",
+            "the address 10.244.3.3 of machine w1 is inside 10.244.0.0/16, the subnet for pods",
         ),
         (
             "cp1=10.0.0.11 --endpoint api.example --workers w1 --pod-subnet 10.9.0.0/24",
             false,
-            "has room for 1 nodes",
+            "it fits 1 nodes",
         ),
         (
             &format!("{three} --virtual-ip fd00::100"),
             false,
-            "another family",
+            "a different IP family",
         ),
         (
             &format!("{three} --endpoint 10.0.0.11:443"),
             false,
-            "on 6443 alone",
+            "only on port 6443",
         ),
         (
             "cp1=10.0.0.11 --endpoint 10.0.0.11:443",
             false,
-            "serves the Kubernetes API on 6443 alone",
+            "serves the Kubernetes API only on port 6443",
         ),
         (
             "cp1=10.0.0.11 --endpoint 127.0.0.1",
             false,
-            "leads each machine to itself",
+            "points each machine to itself",
         ),
         (
             "cp1=fd00::11 --endpoint fd00::11",
             false,
             "--service-subnet fd00:10:96::/112",
         ),
-        // Behind forwarded ports they are not where they are asked for.
+        // Machines behind forwarded ports may share an IP address, because it is not their own.
         (
             "cp1=127.0.0.1:1,cp2=127.0.0.1:2 --endpoint api.example",
             false,
@@ -1011,7 +1015,7 @@ fn machines_have_addresses_of_their_own_and_doubts_are_told() {
             (code != 0) == refused && err.contains(says),
             "{more}: {code} {err}"
         );
-        // Nobody has seen the text that problems are of.
+        // Problems have no line numbers, because the user has never seen the generated config.
         let placed = |line: &str| line.starts_with(|c: char| c.is_ascii_digit());
         assert!(!err.lines().any(placed), "{err}");
     }

@@ -1,9 +1,10 @@
-//! The dashboard on a terminal: `script` makes one. However it ends, the terminal is as it was.
+//! Runs the dashboard on a pseudo-terminal from `script`, and checks that the terminal is restored
+//! however the dashboard exits.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod fake;
@@ -15,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 use fake::{Manner, start};
 use machine_pki::AuthorityKind;
 
-/// What a terminal is told to show another screen, and to show the one from before.
+/// The escape sequences that enter and leave the terminal's alternate screen.
 const ENTERS: &str = "\u{1b}[?1049h";
 const LEAVES: &str = "\u{1b}[?1049l";
 
@@ -32,17 +33,17 @@ fn at_home(program: &str, home: &Path) -> Command {
     command
 }
 
-/// Reads until it shows this.
+/// Appends output to `shown` until it contains `text`.
 fn until(shown: &mut String, out: &mut impl Read, text: &str) {
     while !shown.contains(text) {
         let mut part = [0; 4096];
         let length = out.read(&mut part).unwrap();
-        assert!(length > 0, "it ended without {text:?}: {shown}");
+        assert!(length > 0, "the output ended without {text:?}: {shown}");
         shown.push_str(&String::from_utf8_lossy(&part[..length]));
     }
 }
 
-/// The only process below another.
+/// Returns the PID of the only child process of `child`.
 fn below(child: &Child) -> String {
     let found = Command::new("pgrep")
         .args(["-P", &child.id().to_string()])
@@ -107,7 +108,7 @@ fn without_a_terminal_it_names_another_way() {
     let err = String::from_utf8(ran.stderr).unwrap();
     assert_eq!(ran.status.code(), Some(2), "{err}");
     assert!(
-        err.contains("no terminal") && err.contains("machinectl status"),
+        err.contains("requires an interactive terminal") && err.contains("machinectl status"),
         "{err}"
     );
 }

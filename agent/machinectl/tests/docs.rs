@@ -1,4 +1,5 @@
-//! The commands that the documents tell people to type are commands.
+//! Checks the documentation: its machinectl commands parse, its links resolve, and the tests that
+//! it cites exist. Also checks that commands in messages are shell-quoted.
 #![allow(clippy::unwrap_used, reason = "a failed test may panic")]
 
 use std::path::{Path, PathBuf};
@@ -18,15 +19,14 @@ fn pages_in(folder: &str) -> Vec<PathBuf> {
     pages
 }
 
-/// The pages that tell people what to type.
+/// Returns the pages that contain commands for users to run.
 fn pages() -> Vec<PathBuf> {
     let mut pages = pages_in("docs/operations");
     pages.push(root().join("README.md"));
     pages
 }
 
-/// The lines of a page's shell blocks, and what stands between backticks in its text: both are
-/// read as commands.
+/// Returns the machinectl commands in a page's shell blocks and inline code.
 fn commands(page: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut block = None;
@@ -48,11 +48,11 @@ fn commands(page: &str) -> Vec<String> {
 
 fn refused(command: &str) -> Option<String> {
     use clap::error::ErrorKind as E;
-    // What follows is the shell's.
+    // Ignore a shell redirection.
     let words = command.split(" > ").next().unwrap().split_whitespace();
     match Cli::command().try_get_matches_from(words) {
         Ok(_) => None,
-        // In a sentence a command may stand for itself, without what it acts on.
+        // Prose may mention a command without its required arguments.
         Err(e)
             if matches!(
                 e.kind(),
@@ -83,7 +83,8 @@ fn every_command_in_the_documents_is_one() {
     assert!(count > 40, "only {count} commands were found");
 }
 
-/// The messages that name a command with a value in it, and are not made by `command!`, which quotes.
+/// Returns the messages that interpolate a value into a command without `command!`, which quotes
+/// values for the shell.
 fn unquoted(source: &str) -> Vec<String> {
     let commands: Vec<_> = Cli::command()
         .get_subcommands()
@@ -124,7 +125,7 @@ fn commands_in_messages_are_quoted_for_a_shell() {
     }
     assert!(
         wrong.is_empty(),
-        "make these with command!:\n{}",
+        "build these messages with command!:\n{}",
         wrong.join("\n")
     );
     assert!(count > 20, "only {count} commands were found");
@@ -141,14 +142,14 @@ fn a_wrong_command_is_refused() {
     }
 }
 
-/// What a heading is called in a link, as forges name it.
+/// Returns the link anchor that Git forges generate for a heading.
 fn anchor(heading: &str) -> String {
     let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
     let words: String = heading.trim().chars().filter(kept).collect();
     words.to_lowercase().replace(' ', "-")
 }
 
-/// Why a link of `page` leads nowhere.
+/// Returns an error message if `link` on `page` points to a missing file or heading.
 fn broken(page: &Path, link: &str) -> Option<String> {
     if link.starts_with("http") {
         return None;

@@ -1,21 +1,22 @@
-//! A cluster's folder as it grows: what is in it is taken up, and nothing of it is lost.
+//! Tests commands that work on an existing cluster directory: they reuse its settings and never
+//! lose its files or keys.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod common;
 
 use std::path::Path;
 
-/// Runs it in a folder of its own; gives exit code, standard output and standard error.
+/// Runs machinectl in `home` and returns its exit code, standard output and standard error.
 fn run(home: &Path, line: &str) -> (i32, String, String) {
     common::ran(common::at_home(home).args(line.split_whitespace()))
 }
 
-/// What it said, where it worked.
+/// Runs machinectl, asserts that it succeeds, and returns its combined output.
 fn good(home: &Path, line: &str) -> String {
     let (code, out, err) = run(home, line);
     assert_eq!(code, 0, "{line}: {err}");
@@ -52,7 +53,7 @@ fn further_machines_are_like_those_that_there_are() {
     );
 
     let said = good(home, "gen config --name demo --workers w1 --no-context");
-    assert!(said.contains("as in demo/cp1.yaml"), "{said}");
+    assert!(said.contains("with settings taken from demo/cp1.yaml"), "{said}");
     let worker = read(home, "demo/w1.yaml");
     for part in [
         "v1.36.2",
@@ -65,7 +66,7 @@ fn further_machines_are_like_those_that_there_are() {
     }
     assert!(
         !worker.contains("10.0.0.11/24"),
-        "an address is one machine's"
+        "a machine's address must not be copied to other machines"
     );
     assert!(
         good(home, "validate demo/cp1.yaml demo/w1.yaml")
@@ -89,8 +90,8 @@ fn further_machines_are_like_those_that_there_are() {
         home,
         "gen config --name other --endpoint api.lan --control-planes cp1=10.0.2.9 --patch shared.yaml",
     );
-    assert!(said.contains("cp1 is at the virtual IP"), "{said}");
-    // What a short form says is in it, too.
+    assert!(said.contains("cp1 has the same address as the virtual IP"), "{said}");
+    // A problem in a field's short form is also reported at its position in the patch.
     std::fs::write(home.join("short.yaml"), "machine:\n  swap: huge\n").unwrap();
     let (_, _, said) = run(
         home,
@@ -105,7 +106,7 @@ fn further_machines_are_like_those_that_there_are() {
         "gen config --name demo --workers w2 --patch w9=bad.yaml",
     );
     assert!(
-        code == 2 && said.contains("w9 is no machine here"),
+        code == 2 && said.contains("w9 is not a role or one of the listed machines"),
         "{said}"
     );
 }
@@ -122,7 +123,7 @@ fn what_is_replaced_is_kept_beside_it() {
     std::fs::write(home.join("demo/cp1.yaml"), &edited).unwrap();
     let (code, _, said) = run(home, FIRST);
     assert!(
-        code == 2 && said.contains("only the machines that are new"),
+        code == 2 && said.contains("list only the new machines"),
         "{said}"
     );
     let said = good(home, &format!("{FIRST} --force"));
@@ -131,7 +132,7 @@ fn what_is_replaced_is_kept_beside_it() {
 
     let keys = read(home, "demo/secrets.yaml");
     let (code, _, said) = run(home, "gen secrets -o demo/secrets.yaml --force");
-    assert!(code == 2 && said.contains("demo/cp1.yaml is of"), "{said}");
+    assert!(code == 2 && said.contains("the cluster that demo/cp1.yaml belongs to"), "{said}");
     assert_eq!(read(home, "demo/secrets.yaml"), keys);
     std::fs::write(home.join("alone.yaml"), &keys).unwrap();
     good(home, "gen secrets -o alone.yaml --force");
@@ -167,11 +168,11 @@ fn all_files_of_a_folder_are_judged_each_by_itself() {
     );
     assert_eq!(each[0]["problems"][0]["line"], 1);
     assert_eq!(each[1]["hostname"], "cp1");
-    // Whoever names all files of a folder means its machines.
+    // If all files of a directory are given, only the machine configs are rendered.
     let said = good(home, "render demo/cp1.yaml demo/secrets.yaml -o out");
-    assert!(said.contains("secrets.yaml is no machine's"), "{said}");
+    assert!(said.contains("skipping demo/secrets.yaml, which is not a machine config"), "{said}");
     let (code, _, said) = run(home, "render demo/secrets.yaml");
-    assert!(code == 3 && said.contains("no machine's config"), "{said}");
+    assert!(code == 3 && said.contains("contains only cluster secrets, not a machine config"), "{said}");
 }
 
 #[test]
@@ -185,7 +186,7 @@ fn a_context_that_changes_is_told() {
                 "gen config --name {name} --endpoint 10.0.0.11 --control-planes cp1=10.0.0.11"
             ),
         );
-        let told = made.contains("trial is the current context now; it was prod");
+        let told = made.contains("the current context is now trial (was prod)");
         assert_eq!(told, name == "trial", "{made}");
     }
 }
@@ -206,7 +207,7 @@ fn an_import_ends_with_the_whole_command() {
         "{said}"
     );
     let said = good(home, next.trim());
-    assert!(said.contains("pod network: the built-in one"), "{said}");
+    assert!(said.contains("using the built-in pod network"), "{said}");
     assert!(said.contains("--virtual-ip 192.168.10.100"), "{said}");
 }
 
@@ -220,7 +221,7 @@ fn the_key_of_secrets_changes_in_steps_and_nothing_else_does() {
         &FIRST.replace("cp1=10.0.0.11", "cp1=10.0.0.11,cp2=10.0.0.12"),
     );
     let files = ["demo/secrets.yaml", "demo/cp1.yaml", "demo/cp2.yaml"];
-    // The names of the keys that all files have, and the keys.
+    // Returns the encryption key lines, after asserting that all files have the same lines.
     let keys = || {
         let held = files.map(|file| {
             let text = read(home, file);
@@ -239,7 +240,7 @@ fn the_key_of_secrets_changes_in_steps_and_nothing_else_does() {
     assert!(said.contains(apply), "{said}");
     let learns = keys();
     assert!(learns[0] == first[0] && learns[1].starts_with("nextEncryptionKey: "));
-    // A config that the power kept from being written.
+    // Simulate a power cut that prevented one config from being written.
     let text = read(home, "demo/cp2.yaml").replace(&format!("{}\n", learns[1]), "");
     std::fs::write(home.join("demo/cp2.yaml"), text).unwrap();
     let said = good(home, ROTATE);
@@ -265,7 +266,7 @@ fn the_key_of_secrets_changes_in_steps_and_nothing_else_does() {
     let (code, _, said) = run(home, &format!("{ROTATE} --back"));
     assert!(code == 2 && said.contains("secrets.yaml.old"), "{said}");
 
-    // etcd's data of before wants the key again.
+    // Restored etcd data needs the old key again.
     let again = format!("{ROTATE} --read-with demo/secrets.yaml.old1");
     let said = good(home, &again);
     assert!(
@@ -278,7 +279,7 @@ fn the_key_of_secrets_changes_in_steps_and_nothing_else_does() {
     good(home, &format!("{ROTATE} --rewritten"));
     assert_eq!(keys(), [uses[0].clone()]);
 
-    // Secrets that are kept in one place alone.
+    // The secrets are stored only in secrets.yaml, not in the configs.
     for file in &files[1..] {
         let text = read(home, file);
         let config = text.split("\n---\n").next().unwrap();

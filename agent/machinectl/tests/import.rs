@@ -1,8 +1,8 @@
-//! `machinectl import kubeadm` as people type it. No machine is needed.
+//! Tests `machinectl import kubeadm` through the binary. No machine is needed.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod common;
@@ -48,7 +48,8 @@ fn home() -> TempDir {
     home
 }
 
-/// Runs it and gives exit code, standard output and standard error.
+/// Runs machinectl with `input` on standard input, and returns its exit code, standard output and
+/// standard error.
 fn run(home: &TempDir, args: &str, input: &str) -> (i32, String, String) {
     common::ran(
         common::at_home(home.path())
@@ -67,7 +68,7 @@ fn good(home: &TempDir, args: &str) -> (String, String) {
 fn a_control_plane_and_then_a_worker_become_one_cluster() {
     let home = home();
     let (_, told) = good(&home, "import kubeadm init.yaml cluster.yaml");
-    assert!(told.contains("1 part has no counterpart"), "{told}");
+    assert!(told.contains("1 setting has no equivalent"), "{told}");
     let place = "cluster.yaml:9:5 ClusterConfiguration.apiServer.extraArgs.secure-port: ";
     assert!(told.contains(place), "{told}");
     assert!(told.contains("wrote lab/cp1.yaml (controlplane)"), "{told}");
@@ -80,7 +81,7 @@ fn a_control_plane_and_then_a_worker_become_one_cluster() {
     }
 
     let (_, told) = good(&home, "import kubeadm join.yaml cluster.yaml");
-    assert!(told.contains("using lab/secrets.yaml"), "{told}");
+    assert!(told.contains("using the existing secrets in lab/secrets.yaml"), "{told}");
     assert!(!told.contains("abcdef.0123"), "{told}");
     let (valid, _) = good(&home, "validate lab/cp1.yaml lab/w1.yaml");
     assert!(
@@ -96,7 +97,7 @@ fn a_control_plane_and_then_a_worker_become_one_cluster() {
     let keys = worker.matches("BEGIN PRIVATE").count();
     assert_eq!(
         keys, 1,
-        "a worker holds its own identity's key and no other"
+        "a worker's config must contain only its own private key"
     );
     let id = |text: &str| {
         let line = text.lines().find(|line| line.starts_with("  id: "));
@@ -108,7 +109,7 @@ fn a_control_plane_and_then_a_worker_become_one_cluster() {
 
     let (code, _, err) = run(&home, "import kubeadm init.yaml cluster.yaml", "");
     assert!(
-        code == 2 && err.contains("lab/cp1.yaml exists already"),
+        code == 2 && err.contains("lab/cp1.yaml already exists"),
         "{err}"
     );
     good(&home, "import kubeadm init.yaml cluster.yaml --force");
@@ -128,7 +129,7 @@ fn another_cluster_of_the_same_name_gets_no_keys_of_the_first() {
     let args = "import kubeadm init.yaml other.yaml --hostname cp9";
     let (code, _, err) = run(&home, args, "");
     assert!(
-        code == 2 && err.contains("cluster.controlPlaneEndpoint: 10.0.0.10:6443 there"),
+        code == 2 && err.contains("cluster.controlPlaneEndpoint: 10.0.0.10:6443 in the existing config"),
         "{err}"
     );
     assert!(!home.path().join("lab/cp9.yaml").exists());
@@ -160,14 +161,14 @@ fn what_cannot_be_imported_leaves_nothing_behind() {
     );
     let (code, _, err) = run(&home, "import kubeadm join.yaml cluster.yaml", "");
     assert!(
-        code == 2 && err.contains("no control plane machine"),
+        code == 2 && err.contains("needs a control plane machine"),
         "{err}"
     );
-    // Also a control plane joins a cluster that is there.
+    // A joining control plane also needs the secrets of an existing cluster.
     let joins = format!("{JOIN}controlPlane: {{}}\n");
     let (code, _, err) = run(&home, "import kubeadm cluster.yaml -", &joins);
     assert!(
-        code == 2 && err.contains("a cluster that is there"),
+        code == 2 && err.contains("joins an existing cluster"),
         "{err}"
     );
     let broken = CLUSTER.replace("10.0.0.10", "https://10.0.0.10");
@@ -213,7 +214,7 @@ fn a_config_made_anew_is_of_the_same_kind_of_machine() {
     }
 }
 
-/// The command that a refusal ends with.
+/// Runs an import that must fail, and returns the command that the error suggests.
 #[track_caller]
 fn offered(home: &TempDir, args: &str, input: &str) -> String {
     let (code, _, told) = run(home, args, input);
@@ -242,9 +243,9 @@ fn a_range_that_is_offered_to_pods_is_apart_from_all_others() {
             "networking: {podSubnet: 'fd00:10:244::/112', serviceSubnet: 'fd00:10:244::/112'}",
             "fd00:10:243::/56",
         ),
-        // What is right of two stays.
+        // In a dual-stack pair, the valid subnet is kept.
         (both, "10.244.0.0/16,fd00:5::/56"),
-        // Machines are there.
+        // The machines' addresses are in the default pod subnet.
         ("controlPlaneEndpoint: 10.244.0.10", "10.243.0.0/16"),
     ] {
         let text = CLUSTER.replace(endpoint, &format!("{endpoint}\n{cluster}"));
@@ -290,12 +291,13 @@ fn whoever_comes_later_finds_the_clusters_folder() {
     good(&home, &format!("{first} --hostname cp2"));
     let (valid, _) = good(&home, "validate lab/cp2.yaml lab/w1.yaml");
     assert!(valid.contains("worker w1 of cluster lab"), "{valid}");
-    // Also where the file's own leads nowhere.
+    // The existing cluster's endpoint is also suggested if the file's endpoint is a loopback
+    // address.
     let local = CLUSTER.replace("10.0.0.10", "127.0.0.1:5443");
     let next = offered(&home, "import kubeadm init.yaml - --hostname cp3", &local);
     assert!(next.ends_with("--endpoint 10.0.0.10:6443"), "{next}");
 
-    // A control plane's document says nothing of a worker.
+    // A control plane's JoinConfiguration is not applied to a worker.
     let joins = JOIN.replace(
         "name: w1",
         "name: cp3\n  kubeletExtraArgs: {node-ip: 10.0.0.13}",
@@ -316,7 +318,7 @@ fn whoever_comes_later_finds_the_clusters_folder() {
         let (_, told) = good(&home, &next);
         assert!(
             told.contains(
-                "JoinConfiguration: is for a control plane, and this machine is a worker"
+                "JoinConfiguration: is for a control plane, but the imported machine is a worker"
             ),
             "{told}"
         );
@@ -327,11 +329,11 @@ fn whoever_comes_later_finds_the_clusters_folder() {
         let made = std::fs::read_to_string(home.path().join(format!("lab/{name}.yaml"))).unwrap();
         assert!(!made.contains("10.0.0.13"), "{made}");
     }
-    // New secrets would be another cluster's.
+    // New secrets must not be generated, because they would create a different cluster.
     std::fs::remove_file(home.path().join("lab/secrets.yaml")).unwrap();
     let (code, _, told) = run(&home, &format!("{first} --hostname cp4"), "");
     assert!(
-        code == 2 && told.contains("not its secrets") && told.contains("--secrets FILE"),
+        code == 2 && told.contains("but no secrets.yaml") && told.contains("--secrets FILE"),
         "{told}"
     );
 }
@@ -358,7 +360,7 @@ fn what_is_missing_is_asked_for_in_a_command_that_works() {
     assert!(!told.contains("--virtual-ip"), "{told}");
     let again = told
         .lines()
-        .find_map(|line| line.strip_prefix("note: for a version that images hold: machinectl "));
+        .find_map(|line| line.strip_prefix("note: to use a Kubernetes version that the OS images include: machinectl "));
     let (_, told) = good(&home, again.unwrap());
-    assert!(!told.contains("no supported image"), "{told}");
+    assert!(!told.contains("not in any supported OS image"), "{told}");
 }

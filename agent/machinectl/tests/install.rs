@@ -1,9 +1,10 @@
-//! `install` and `media`: machines that start from a medium.
+//! Tests `machinectl install` and `machinectl media`, for machines that boot from an installer
+//! image.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod fake;
@@ -16,7 +17,7 @@ use machine_config::medium::{MARKERS, Medium, PLACE};
 use machine_pki::{Authority, AuthorityKind};
 use sha2::{Digest, Sha256};
 
-/// What a command says, and its exit code.
+/// Runs machinectl and returns its exit code and combined output.
 fn run(home: &Path, words: &str) -> (i32, String) {
     let mut command = Command::cargo_bin("machinectl").unwrap();
     command.env_clear().env("HOME", home).current_dir(home);
@@ -34,7 +35,7 @@ fn good(home: &Path, words: &str) -> String {
     said
 }
 
-/// A folder with a cluster of two.
+/// Returns a home directory with the configs of a two-machine cluster.
 fn home() -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
     let words = "gen config --name demo --endpoint 10.0.2.15 --control-planes cp1 --workers w1";
@@ -42,14 +43,14 @@ fn home() -> tempfile::TempDir {
     home
 }
 
-/// The cluster's, by which machines and clients know each other.
+/// Returns the cluster's machine CA, with which machines and clients authenticate each other.
 fn authority(home: &Path) -> Authority {
     let secrets = std::fs::read(home.join("demo/secrets.yaml")).unwrap();
     let secrets = machine_config::read_secrets(&secrets).unwrap();
     secrets.authority(AuthorityKind::Machine).unwrap()
 }
 
-/// The name of all machines that wait on a medium for many.
+/// The certificate name of every machine that booted from a shared installer image.
 const ANY: &str = "any-machine.machined.invalid";
 
 #[test]
@@ -70,12 +71,12 @@ fn disks_are_listed_and_one_is_taken() {
     );
     assert!(
         dry.lines()
-            .any(|line| line.contains("/dev/sda") && line.contains("installed here")),
+            .any(|line| line.contains("/dev/sda") && line.contains("install target")),
         "{dry}"
     );
     assert!(
         seen.documents.lock().unwrap().is_empty(),
-        "nothing was sent for good"
+        "a dry run must not install the config"
     );
 
     let done = good(
@@ -92,7 +93,7 @@ fn disks_are_listed_and_one_is_taken() {
 
     let (code, other) = run(home.path(), &format!("{install} -f demo/w1.yaml"));
     assert!(
-        code == 3 && other.contains("is for w1, not for cp1"),
+        code == 3 && other.contains("is for machine w1, not for cp1"),
         "{other}"
     );
     let (port, _) = start(&authority, Manner::Configured);
@@ -101,7 +102,7 @@ fn disks_are_listed_and_one_is_taken() {
         &format!("install -n cp1=127.0.0.1:{port} -f demo/cp1.yaml"),
     );
     assert!(
-        code == 1 && there.contains("has a config already"),
+        code == 1 && there.contains("already has a config"),
         "{there}"
     );
 }
@@ -117,7 +118,8 @@ fn a_medium_gets_what_lets_machines_in_and_their_configs() {
         image.extend_from_slice(&[9; 1000]);
         image
     };
-    // A disk has both places: only the one beside the signed kernel image is written to.
+    // A disk image contains both reserved areas. Only the disk's own area is written, not the area
+    // inside the signed kernel image.
     std::fs::write(at("medium.iso"), [image(1), image(0)].concat()).unwrap();
     let said = good(
         home.path(),
@@ -125,7 +127,7 @@ fn a_medium_gets_what_lets_machines_in_and_their_configs() {
     );
     assert!(said.contains("keep it as safe as secrets.yaml"), "{said}");
     assert!(
-        said.contains("any other machine that starts from it becomes w1"),
+        said.contains("any other machine that boots from this image becomes w1"),
         "{said}"
     );
     let written = std::fs::read(at("rack.iso")).unwrap();
@@ -155,26 +157,26 @@ fn a_medium_gets_what_lets_machines_in_and_their_configs() {
         home.path(),
         "media --image medium.efi -o rack.efi --machine demo/w1.yaml --closed-network",
     );
-    assert!(said.contains("sign it now"), "{said}");
+    assert!(said.contains("sign the image now"), "{said}");
     for (words, why) in [
-        ("--image demo/cp1.yaml -o x", "is no medium of this version"),
-        ("--image nothing -o x", "read nothing"),
-        ("--image medium.iso -o rack.iso", "exists already"),
+        ("--image demo/cp1.yaml -o x", "is not an installer image that this version supports"),
+        ("--image nothing -o x", "cannot read nothing"),
+        ("--image medium.iso -o rack.iso", "already exists"),
         (
             "--image medium.iso -o x --machine demo/cp1.yaml=",
-            "names no machine",
+            "has no machine identifier",
         ),
         (
             "--image medium.iso -o x --machine demo/cp1.yaml=03000200-0400-0500-0006-000700080009",
-            "many boards say",
+            "a placeholder that many mainboards report",
         ),
         (
             "--image medium.iso -o x --machine demo/cp1.yaml=52:54:00:AA:00:01 --machine demo/w1.yaml=52-54-00-aa-00-01",
-            "two configs are for the machine",
+            "more than one config is assigned to machine",
         ),
         (
             "--image medium.iso -o x --machine demo/cp1.yaml --machine demo/w1.yaml",
-            "two configs are for any machine",
+            "more than one config is not assigned to a specific machine",
         ),
     ] {
         let (code, said) = run(home.path(), &format!("media {words}"));
@@ -204,7 +206,7 @@ fn what_boot_servers_give_to_everybody_has_no_keys() {
     }
 }
 
-/// Who has a medium has its certificate, and can answer at any address.
+/// Anyone with the installer image has its certificate, and can respond at any address.
 #[test]
 fn a_mediums_certificate_is_good_for_an_install_alone() {
     let home = home();
@@ -221,7 +223,7 @@ fn a_mediums_certificate_is_good_for_an_install_alone() {
     ] {
         let (code, said) = run(home.path(), &format!("{command} -n cp1=127.0.0.1:{port}"));
         assert!(
-            code != 0 && said.contains("started from a medium"),
+            code != 0 && said.contains("booted from an installer image"),
             "{command}: {said}"
         );
     }
@@ -255,10 +257,10 @@ fn many_machines_are_installed_by_what_their_consoles_say() {
     }
     std::fs::remove_file(consoles.join("w1.log")).unwrap();
     let (code, said) = run(home.path(), install);
-    assert!(code == 2 && said.contains("no console of w1"), "{said}");
+    assert!(code == 2 && said.contains("no console log for machine w1"), "{said}");
 }
 
-/// As a row of racks that was started from one medium.
+/// Simulates a row of racks that booted from the same installer image.
 #[test]
 fn two_hundred_machines_are_enrolled_by_one_command() {
     let home = tempfile::tempdir().unwrap();

@@ -1,9 +1,9 @@
-//! Local clusters whose machines are played: what becomes of one that was broken off, and of its machines.
+//! Tests resuming, stopping and starting local clusters, with fake machines instead of QEMU.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod common;
@@ -18,11 +18,13 @@ use machine_pki::AuthorityKind;
 use serde_json::json;
 use tempfile::TempDir;
 
-/// A home with what `cluster create` leaves there when it is ended while it waits for its machine.
+/// A home directory in the state that `cluster create` leaves if it is interrupted while waiting
+/// for its machines.
 struct Desk {
     home: TempDir,
     folder: PathBuf,
-    /// What keeps each running, and who waits for its end.
+    /// For each fake machine, the standard input that keeps its process running and the thread that
+    /// reaps it.
     machines: Vec<(Option<ChildStdin>, Option<JoinHandle<()>>)>,
 }
 
@@ -79,7 +81,7 @@ impl Desk {
     }
 }
 
-/// What is left of the played machines ends with its input.
+/// Ends the remaining fake machines by closing their standard input.
 impl Drop for Desk {
     fn drop(&mut self) {
         for (input, ended) in &mut self.machines {
@@ -89,7 +91,8 @@ impl Drop for Desk {
     }
 }
 
-/// A process with this among its arguments, until its input ends.
+/// Starts a process that has `argument` on its command line and runs until its standard input is
+/// closed.
 fn running(argument: &Path) -> Child {
     let mut shell = Command::new("sh")
         .args(["-c", "echo begun; read line; true"])
@@ -112,12 +115,12 @@ fn a_cluster_that_was_broken_off_is_gone_on_with() {
     let desk = Desk::new(&["cp1"]);
     let (code, _, err) = desk.run("cluster create --image image --control-planes 3");
     assert!(
-        code == 2 && err.contains("begun with other machines"),
+        code == 2 && err.contains("a different number or size of machines"),
         "{err}"
     );
     let (code, out, err) = desk.run("cluster create --image image");
     assert_eq!(code, 0, "{err}");
-    assert!(err.contains("goes on where it was broken off"), "{err}");
+    assert!(err.contains("resuming the interrupted creation"), "{err}");
     let kubeconfig = desk.folder.join("kubeconfig");
     assert!(
         out.contains(&format!("export KUBECONFIG={}", kubeconfig.display())),
@@ -125,7 +128,7 @@ fn a_cluster_that_was_broken_off_is_gone_on_with() {
     );
     let text = std::fs::read_to_string(&kubeconfig).unwrap();
     assert!(text.contains("https://127.0.0.1:16443"), "{text}");
-    // The context was lost, too.
+    // The missing context is recreated too.
     assert!(desk.run("context list").1.contains("local"));
 
     let (code, _, err) = desk.run("cluster create --image image");
@@ -150,13 +153,13 @@ fn all_machines_are_stopped_unless_one_is_named() {
     };
     assert_eq!(states(), (2, 0));
     let (code, _, err) = desk.run("cluster start local");
-    assert!(code == 2 && err.contains("all of them run"), "{err}");
+    assert!(code == 2 && err.contains("all machines of the cluster are already running"), "{err}");
     assert_eq!(desk.run("cluster stop local cp2").0, 0);
     assert_eq!(states(), (1, 1));
     let (code, _, err) = desk.run("cluster stop local");
     assert_eq!(code, 0, "{err}");
     assert!(
-        err.contains("cp1: its power is cut") && err.contains("cp2: it was off"),
+        err.contains("cp1: powered off") && err.contains("cp2: already powered off"),
         "{err}"
     );
     assert_eq!(states(), (0, 2));

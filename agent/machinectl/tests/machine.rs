@@ -1,9 +1,9 @@
-//! The command line against a machine's API over real TLS.
+//! Tests machinectl against a fake machine API over real TLS.
 
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a test says what fails by failing"
+    reason = "a panic is how a test reports failure"
 )]
 
 mod common;
@@ -16,7 +16,7 @@ use machine_pki::code::EnrolmentCode;
 use machine_pki::{Authority, AuthorityKind, Secret};
 use tempfile::TempDir;
 
-/// A home with a cluster's documents and a context, and the cluster's authority.
+/// A home directory with a cluster's configs and context, and the cluster's machine CA.
 struct Desk {
     home: TempDir,
     authority: Authority,
@@ -52,7 +52,8 @@ impl Desk {
         out
     }
 
-    /// Enrols and gives the result.
+    /// Enrolls cp1 with an enrollment code, and returns the exit code, standard output and standard
+    /// error.
     fn enrol(&self, port: u16, code: &str) -> (i32, String, String) {
         let node = format!("cp1=127.0.0.1:{port}");
         self.run(&[
@@ -83,7 +84,7 @@ fn a_code() -> String {
 fn a_machine_is_enrolled_by_the_code_on_its_console() {
     let desk = Desk::new();
     let code = a_code();
-    // Its authority is its own: nobody vouches for a machine without a config.
+    // A machine without a config uses its own CA, which the client does not trust.
     let (port, seen) = start(&fake::authority(), Manner::Code(code.clone()));
     let (exit, out, err) = desk.enrol(port, &code.to_lowercase());
     assert_eq!(exit, 0, "{err}");
@@ -100,7 +101,7 @@ fn a_machine_that_refuses_the_code_gets_no_config() {
     let (exit, _, err) = desk.enrol(port, &a_code());
     assert_eq!(exit, 5, "{err}");
     assert!(
-        err.contains("refused the code. Nothing of the config was sent"),
+        err.contains("rejected the enrollment code; the config was not sent"),
         "{err}"
     );
     assert_eq!(documents(&seen), 0);
@@ -113,7 +114,7 @@ fn an_impostor_gets_no_config() {
     let (exit, _, err) = desk.enrol(port, &a_code());
     assert_eq!(exit, 5, "{err}");
     assert!(
-        err.contains("could not prove that it knows the code"),
+        err.contains("could not prove that it knows the enrollment code"),
         "{err}"
     );
     assert_eq!((documents(&seen), *seen.proofs.lock().unwrap()), (0, 1));
@@ -125,7 +126,7 @@ fn a_code_for_a_machine_with_a_config_is_explained() {
     let (port, _) = start(&desk.authority, Manner::Configured);
     let (exit, _, err) = desk.enrol(port, &a_code());
     assert!(
-        exit == 1 && err.contains("has a config already"),
+        exit == 1 && err.contains("already has a config"),
         "{exit} {err}"
     );
 }
@@ -140,7 +141,7 @@ fn a_machine_with_a_bundle_is_enrolled_by_certificates() {
     assert_eq!(documents(&seen), 1);
     let (exit, out, _) = desk.run(&["health", "-n", &node]);
     assert!(exit == 1 && out.contains("maintenance"), "{out}");
-    // Commands in messages are for the cluster that was asked about.
+    // Suggested commands include the context that was selected.
     let (_, out, _) = desk.run(&["health", "-n", &node, "--context", "demo"]);
     assert!(
         out.contains("next: machinectl -c demo apply-config"),
@@ -157,7 +158,7 @@ fn a_machine_of_another_cluster_is_not_trusted() {
     let node = format!("cp1=127.0.0.1:{port}");
     let (exit, _, err) = desk.run(&["apply-config", "-n", &node, "-f", "demo/cp1.yaml"]);
     assert_eq!(exit, 5, "{err}");
-    assert!(err.contains("not from this context's machine CA"), "{err}");
+    assert!(err.contains("not issued by this context's machine CA"), "{err}");
     assert_eq!(documents(&seen), 0);
 }
 
@@ -167,7 +168,7 @@ fn a_machine_of_another_name_is_not_trusted() {
     let (port, _) = start(&desk.authority, Manner::Configured);
     let (exit, _, err) = desk.run(&["status", "-n", &format!("cp2=127.0.0.1:{port}")]);
     assert!(
-        exit == 5 && err.contains("its certificate is not for cp2"),
+        exit == 5 && err.contains("its certificate is not valid for the name cp2"),
         "{err}"
     );
 }
@@ -176,8 +177,8 @@ fn a_machine_of_another_name_is_not_trusted() {
 fn a_client_of_another_cluster_is_told_so() {
     let desk = Desk::new();
     let (port, _) = start(&desk.authority, Manner::Configured);
-    // A context with the machine's CA and a certificate of another one: the machine
-    // refuses it, which TLS 1.3 tells only after the client's part is done.
+    // This context has the machine's CA but a client certificate from another CA. With TLS 1.3, the
+    // client learns of the rejection only after its side of the handshake has finished.
     let other = Desk::new();
     let path = desk.home.path().join(".config/machinectl/config.yaml");
     let load = |path: &Path| machinectl::context::Contexts::load(path).unwrap();
@@ -209,7 +210,7 @@ fn what_is_no_machine_api_is_told_so() {
     });
     let (exit, _, err) = desk.run(&["status", "-n", &format!("cp1=127.0.0.1:{port}")]);
     assert!(
-        exit == 4 && err.contains("does not speak TLS"),
+        exit == 4 && err.contains("does not use TLS"),
         "{exit} {err}"
     );
 }
@@ -248,7 +249,7 @@ fn every_command_talks_to_a_configured_machine() {
     }
     assert!(good(&["version"]).contains("9.9.9"));
     let applied = good(&["apply-config", "-f", "demo/cp1.yaml", "--wait"]);
-    assert!(applied.contains("in effect"), "{applied}");
+    assert!(applied.contains("config applied"), "{applied}");
     assert_eq!(documents(&seen), 1);
 }
 
@@ -271,7 +272,7 @@ fn etcd_is_seen_mended_and_copied() {
     assert_eq!((exit, &value["members"][0]["leader"]), (0, &true.into()));
     for member in ["cp2", "b"] {
         let (exit, out, _) = run(&["remove", member]);
-        assert!(exit == 0 && out.contains("cp2 (b) is removed"), "{out}");
+        assert!(exit == 0 && out.contains("removed etcd member cp2 (b)"), "{out}");
     }
     let (exit, _, err) = run(&["remove", "cp1"]);
     assert!(exit == 1 && err.contains("cp1 answers"), "{err}");
@@ -279,15 +280,15 @@ fn etcd_is_seen_mended_and_copied() {
     assert!(exit == 2 && err.contains("cp1 (a), cp2 (b)"), "{err}");
 
     let (exit, out, _) = run(&["forfeit-leadership"]);
-    assert!(exit == 0 && out.contains("cp2 leads now"), "{out}");
+    assert!(exit == 0 && out.contains("cp2 is now the etcd leader"), "{out}");
 
     let (exit, out, _) = run(&["snapshot", "etcd.db"]);
     assert!(exit == 0 && out.contains("4128 bytes"), "{out}");
     let (exit, _, err) = run(&["snapshot", "etcd.db"]);
-    assert!(exit == 2 && err.contains("exists already"), "{err}");
+    assert!(exit == 2 && err.contains("already exists"), "{err}");
     let (exit, _, err) = run(&["snapshot", "other.db"]);
     assert!(
-        exit == 1 && err.contains("no whole snapshot; nothing is kept"),
+        exit == 1 && err.contains("bytes received does not match; the download was discarded"),
         "{err}"
     );
     let files: Vec<_> = std::fs::read_dir(desk.home.path())
@@ -347,18 +348,18 @@ fn tokens_are_printed_once_and_told_nowhere() {
         (
             &["create", "Abcdef.0123456789abcdef"][..],
             2,
-            "6 and 16 of a-z",
+            "6 and 16 characters of a-z",
         ),
         (
             &["create", "--groups", "system:masters"],
             2,
-            "group 1 of a token",
+            "token group 1 must be",
         ),
-        (&["create", "--ttl", "1ms"], 2, "less than a second"),
+        (&["create", "--ttl", "1ms"], 2, "must be at least one second"),
         (
             &["create", "--usages", "signing", "--print-join-command"],
             2,
-            "both usages",
+            "both the signing and authentication usages",
         ),
         (&["create", "--usages", "everything"], 2, "authentication"),
         (
@@ -378,7 +379,7 @@ fn tokens_are_printed_once_and_told_nowhere() {
         "{out}"
     );
     let (exit, out, _) = run(&["delete", "abcdef.0123456789abcdef"]);
-    assert_eq!((exit, &*out), (0, "token abcdef is deleted\n"));
+    assert_eq!((exit, &*out), (0, "deleted token abcdef\n"));
 }
 
 #[test]
@@ -430,7 +431,7 @@ fn what_a_machine_shows_can_be_given_back_to_it() {
     std::fs::write(desk.home.path().join("x.yaml"), shown).unwrap();
     let (exit, _, err) = desk.run(&["apply-config", "-n", &node, "-f", "x.yaml"]);
     assert_eq!(exit, 0, "{err}");
-    assert!(err.contains("a machine keeps those that it has"), "{err}");
+    assert!(err.contains("the machine keeps its current secrets"), "{err}");
     let sent = seen.documents.lock().unwrap().pop().unwrap();
     let sent = machine_config::read(&sent).unwrap();
     assert_eq!(sent.secrets, None);
@@ -484,7 +485,7 @@ fn etcd_is_looked_after_and_brought_back() {
         exit == 1 && out.contains("etcd remove cp2") && out.contains("advice: two"),
         "{out}"
     );
-    assert!(err.contains("1 check failed"), "{err}");
+    assert!(err.contains("1 etcd health check failed"), "{err}");
     let (_, out, _) = run(&["health", "-o", "json"]);
     let value: serde_json::Value = serde_json::from_str(&out).unwrap();
     assert_eq!(value["healthy"], false);
@@ -497,37 +498,37 @@ fn etcd_is_looked_after_and_brought_back() {
     let (exit, _, err) = run(&["alarms", "disarm"]);
     assert!(exit == 1 && err.contains("defrag first"), "{err}");
     let (exit, out, _) = run(&["alarms", "disarm", "--force"]);
-    assert!(exit == 0 && out.contains("taken back"), "{out}");
+    assert!(exit == 0 && out.contains("disarmed"), "{out}");
     let (exit, out, _) = run(&["defrag"]);
     assert!(exit == 0 && out == "cp1: done\n", "{out}");
 
     let (exit, out, _) = run(&["leave"]);
     assert!(
-        exit == 0 && out.contains("leave-7; it stays out until: machinectl etcd join"),
+        exit == 0 && out.contains("(leave-7); the machine stays out of etcd until you run: machinectl etcd join"),
         "{out}"
     );
     let (exit, out, _) = run(&["leave", "--discard"]);
     assert!(
-        exit == 0 && out.contains("discard-7; it joins anew"),
+        exit == 0 && out.contains("(discard-7); the machine will rejoin etcd with empty data"),
         "{out}"
     );
     assert_eq!(run(&["join"]).0, 0);
 
-    assert_eq!(run(&["recover"]).0, 2, "of what is to be said");
+    assert_eq!(run(&["recover"]).0, 2, "the source of the data must be specified");
     let (exit, out, err) = run(&["recover", "--from-data"]);
     assert!(exit == 1 && out.contains("its only member"), "{out}");
     assert!(err.contains("refused: cp2 still answers"), "{err}");
     let (exit, out, _) = run(&["recover", "--from-data", "--force"]);
     assert!(
-        exit == 0 && out.contains("ordered as recover-true"),
+        exit == 0 && out.contains("recovery requested (recover-true)"),
         "{out}"
     );
     assert_eq!(run(&["snapshot", "etcd.db"]).0, 0);
     let (exit, out, _) = run(&["recover", "--from", "etcd.db", "--dry-run"]);
-    assert!(exit == 0 && out.contains("nothing is done"), "{out}");
+    assert!(exit == 0 && out.contains("dry run: nothing was changed"), "{out}");
     let (exit, out, _) = run(&["recover", "--from", "etcd.db"]);
     assert!(
-        exit == 0 && out.contains("ordered as recover-true"),
+        exit == 0 && out.contains("recovery requested (recover-true)"),
         "{out}"
     );
     let (good, bad) = ("etcd-20270115T080000Z-cp1", "etcd-20270115T020000Z-cp1");
@@ -551,11 +552,11 @@ fn etcd_is_looked_after_and_brought_back() {
     let (exit, out, _) = run(&["backups", "get", good, "backup.db"]);
     assert!(exit == 0 && out.contains("4128 bytes"), "{out}");
     let (exit, _, err) = run(&["backups", "get", bad, "bad.db"]);
-    assert!(exit == 1 && err.contains("not what was proven"), "{err}");
+    assert!(exit == 1 && err.contains("no longer matches its verified checksum"), "{err}");
     assert!(!desk.home.path().join("bad.db").exists());
     let (exit, out, err) = run(&["recover", "--from", good]);
     assert!(
-        exit == 0 && out.contains("ordered as recover-true"),
+        exit == 0 && out.contains("recovery requested (recover-true)"),
         "{out}{err}"
     );
     let (exit, _, err) = run(&["recover", "--from", "etcd-20270115T090000Z-cp1"]);
@@ -566,7 +567,7 @@ fn etcd_is_looked_after_and_brought_back() {
     let damaged = desk.home.path().join("damaged.db");
     std::fs::write(&damaged, [7; 1000]).unwrap();
     let (exit, _, err) = run(&["recover", "--from", "damaged.db"]);
-    assert!(exit == 2 && err.contains("no whole snapshot"), "{err}");
+    assert!(exit == 2 && err.contains("not a complete etcd snapshot"), "{err}");
 }
 
 #[test]
@@ -584,24 +585,24 @@ fn a_cluster_begins_once_and_a_first_config_is_for_good() {
     desk.good(&["context", "add", "demo", "--secrets", secrets, "-n", &nodes]);
     let (exit, _, err) = desk.run(&["bootstrap", "-n", "cp1"]);
     assert!(
-        exit == 3 && err.contains("begun has begun this cluster"),
+        exit == 3 && err.contains("begun has already bootstrapped this cluster"),
         "{exit} {err}"
     );
-    // The same order again.
+    // Repeating the bootstrap on the same machine succeeds.
     desk.good(&["bootstrap", "-n", "begun"]);
 
     let apply = ["apply-config", "-f", "demo/cp1.yaml", "-n"];
     let elsewhere = format!("127.0.0.1:{other}");
     let (exit, _, err) = desk.run(&[&apply[..], &[&elsewhere]].concat());
     assert!(
-        exit == 3 && err.contains("is for cp1, which the context has at"),
+        exit == 3 && err.contains("is for cp1, whose address in the context is"),
         "{exit} {err}"
     );
     let (port, seen) = start(&desk.authority, Manner::Credential);
     let new = format!("cp1=127.0.0.1:{port}");
     let (exit, _, err) = desk.run(&[&apply[..], &[&new, "--mode", "try"]].concat());
     assert!(
-        exit == 2 && err.contains("leave out --mode"),
+        exit == 2 && err.contains("omit --mode"),
         "{exit} {err}"
     );
     assert_eq!(documents(&seen), 0);

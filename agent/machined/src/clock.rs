@@ -239,7 +239,7 @@ mod tests {
         };
         let (authority, own) = (made(NOW - 3 * YEAR), made(NOW));
         let begun = begun_by([authority.as_str(), own.as_str()].into_iter());
-        // Certificates begin some minutes before they are made.
+        // Certificates are backdated by a few minutes.
         let raised = floor(NOW - YEAR, [], begun).unwrap();
         assert!((NOW - 600_000..=NOW).contains(&raised), "{raised}");
         assert_eq!(floor(NOW + 1, [], begun), None);
@@ -264,16 +264,17 @@ mod tests {
     fn a_clock_is_wrong_where_it_contradicts_what_has_happened() {
         assert_eq!(wrong(&view()), None);
         let at = |now_ms| wrong(&View { now_ms, ..view() }).unwrap_or_default();
-        assert!(at(NOW - YEAR).contains("authority was made on"));
-        assert!(at(NOW + 6 * YEAR).contains("authority expired on"));
+        assert!(at(NOW - YEAR).contains("CA is only valid from"));
+        assert!(at(NOW + 6 * YEAR).contains("CA expired on"));
         let newest = here(NOW + YEAR);
         let behind = wrong(&View { newest, ..view() }).unwrap_or_default();
-        assert!(behind.contains("accepted on 2026-11-21"), "{behind}");
+        assert!(behind.contains("accepted later, on 2026-11-21"), "{behind}");
     }
 
     #[test]
     fn a_clock_is_wrong_while_it_differs_from_the_senders_as_it_did() {
-        // When the config was sent by a right clock, this one was `by` off; now it says `now`.
+        // The client's clock was correct when it sent the config, and the machine's clock was off
+        // by `by` milliseconds. The machine's clock now reads `now_ms`.
         let told = |by: i64, now_ms: i64, synchronized: bool| {
             let accepted = Accepted {
                 here_ms: NOW + by,
@@ -289,16 +290,17 @@ mod tests {
             })
         };
         let ahead = told(YEAR, NOW + YEAR + 1, false).unwrap_or_default();
-        for word in ["it says 2026-11-21", "config", "said 2025-11-21"] {
+        for word in ["clock reads 2026-11-21", "config", "client's clock read 2025-11-21"] {
             assert!(ahead.contains(word), "{ahead}");
         }
         let behind = told(-YEAR, NOW - YEAR + 1, false).unwrap_or_default();
-        assert!(behind.contains("said 2025-11-21"), "{behind}");
-        // Set right since, by hand or by a time server; or the sender's was the wrong one.
+        assert!(behind.contains("client's clock read 2025-11-21"), "{behind}");
+        // The clock has since been corrected, manually or by NTP, or else the client's clock was
+        // the wrong one.
         assert_eq!(told(YEAR, NOW + DAY_MS, false), None);
         assert_eq!(told(-YEAR, NOW + DAY_MS, false), None);
         assert_eq!(told(YEAR, NOW + YEAR + 1, true), None);
-        // An inexact clock is no wrong one, and nobody's number makes it fall over.
+        // A small offset is tolerated, and extreme client timestamps cause no overflow.
         assert_eq!(told(DAY_MS / 2, NOW + DAY_MS, false), None);
         for there_ms in [i64::MIN, 1, i64::MAX] {
             let here_ms = NOW;
@@ -315,7 +317,7 @@ mod tests {
             there_ms: Some(NOW),
         };
         assert_eq!(floor(NOW, [accepted.passed_ms()], None), None);
-        // Nor does a sender's that is ahead.
+        // The same holds if the client's clock was ahead.
         let accepted = Accepted {
             here_ms: NOW,
             there_ms: Some(NOW + YEAR),
@@ -348,7 +350,7 @@ mod tests {
         assert_eq!(floor(NOW - YEAR, [0, NOW], Some(1)), Some(NOW));
         assert_eq!(floor(NOW + YEAR, [NOW], None), None);
         assert_eq!(floor(NOW, [], None), None);
-        // But for certificates that have not begun, by however little.
+        // The exception is a certificate that is not valid yet: then any offset counts.
         assert_eq!(floor(NOW, [], Some(NOW + 1)), Some(NOW + 1));
         assert_eq!(floor(NOW, [NOW + YEAR], Some(NOW + 1)), Some(NOW + YEAR));
     }

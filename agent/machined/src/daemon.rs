@@ -397,7 +397,7 @@ mod tests {
         let mut holder = Some(holder);
         let bind = async || {
             let bound = TcpListener::bind(address).await;
-            // The second try finds it free.
+            // The port is free on the second attempt.
             if holder.take().is_none() {
                 assert_eq!(board.conditions()[0].kind, Kind::PortInUse);
             }
@@ -413,6 +413,6 @@ mod tests {
         stop.cancel();
         let never = async || Err::<(), _>(std::io::Error::from(std::io::ErrorKind::AddrInUse));
         let ended = patiently(&board, &stop, source, kind, "port 1", never).await;
-        assert!(ended.is_none(), "an order to stop is obeyed");
+        assert!(ended.is_none(), "cancellation must end the retries");
     }
 }

@@ -243,6 +243,6 @@ mod tests {
         assert_eq!(asked(take, tell).await, 1);
         let told = told.into_inner();
         assert_eq!(told.len(), 2, "{told:?}");
-        assert!(told[0].starts_with("cloud-init's; tried again"), "{told:?}");
+        assert!(told[0].starts_with("cloud-init's; retrying every"), "{told:?}");
     }
 }

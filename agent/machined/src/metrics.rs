@@ -390,7 +390,7 @@ mod tests {
         let waited = "machined_pressure_waiting_seconds_total{resource=\"io\"} 2.5";
         assert!(text.contains(waited), "{text}");
         assert!(text.ends_with("# EOF\n"));
-        assert!(!text.contains("1 MiB left"), "sentences are no labels");
+        assert!(!text.contains("messages must not be used as labels"), "sentences are no labels");
     }
 
     #[test]

@@ -123,7 +123,7 @@ mod tests {
             control_plane: false,
             ..BOTH
         };
-        assert!(!judge(alone, Duration::from_secs(60)), "there is time");
+        assert!(!judge(alone, Duration::from_secs(60)), "the trial has not timed out yet");
         assert!(!judge(BOTH, PATIENCE) && in_force() == 2);
         assert_eq!(ledger.unproven(), None);
 
@@ -132,14 +132,14 @@ mod tests {
         let (events, _) = board.events_from(0);
         let last = &events.last().unwrap().message;
         assert!(
-            last.starts_with("no other control plane answers since")
+            last.starts_with("no other control plane is responding after the network change")
                 && last.ends_with("generation 2"),
             "{last}"
         );
 
-        changed(&ledger, "alone in the world", Witnesses::default());
-        assert_eq!(ledger.unproven(), None, "nobody can vouch for it");
-        changed(&ledger, "a person's word", BOTH);
+        changed(&ledger, "no peer or gateway responded", Witnesses::default());
+        assert_eq!(ledger.unproven(), None, "no trial is possible without a peer or gateway to check");
+        changed(&ledger, "confirmed manually", BOTH);
         assert_eq!(ledger.confirm(None).unwrap(), 5);
         assert_eq!(ledger.unproven(), None);
     }

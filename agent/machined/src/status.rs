@@ -276,14 +276,14 @@ mod tests {
             (
                 "stage",
                 "api",
-                "held: waits for the api",
-                "stage api: held: waits for the api",
+                "held: waiting for stage api",
+                "stage api: held: waiting for stage api",
             ),
             (
                 "condition",
                 "vm.x",
-                "kernel-refused: over",
-                "vm.x: kernel-refused: over",
+                "kernel-refused: resolved",
+                "vm.x: kernel-refused: resolved",
             ),
             (
                 "config",

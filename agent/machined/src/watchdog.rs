@@ -50,7 +50,7 @@ mod tests {
     fn a_loop_that_hangs_is_not_covered_for() {
         let watchdog = Watchdog::default();
         let now = Instant::now();
-        assert!(watchdog.content(now + 10 * LOOK), "there is no loop yet");
+        assert!(watchdog.content(now + 10 * LOOK), "the reconciler has not started yet");
         watchdog.sign();
         assert!(watchdog.content(now + LOOK / 2));
         assert!(!watchdog.content(now + 2 * LOOK));

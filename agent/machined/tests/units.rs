@@ -1,16 +1,18 @@
-//! How much each unit is kept from, in the judgement of systemd itself.
+//! Checks the sandboxing of the systemd units: the agent's capabilities, and each unit's exposure
+//! score from `systemd-analyze security`.
 
-#![allow(clippy::unwrap_used, reason = "a test says what fails by failing")]
+#![allow(clippy::unwrap_used, reason = "a panic is how a test reports failure")]
 
-/// What `systemd-analyze security` says at most, of 10. A unit that is new, or opens up, fails here until somebody says why it has to.
+/// The highest allowed `systemd-analyze security` score of each unit, out of 10. A new unit, or one
+/// that is sandboxed less, fails the test until it is listed here with a reason.
 const BOUNDS: [(&str, f32); 30] = [
-    // They start containers, or fill what those use.
+    // These units start containers, or populate the storage that containers use.
     ("containerd.service", 9.4),
     ("kubelet.service", 9.4),
     ("machined-embedded-image.service", 9.4),
     ("systemd-repart.service", 9.4),
     ("iscsid.service", 8.4),
-    // They have disks, devices and mounts in their hands.
+    // These units manage disks, devices and mounts.
     ("machined-cpu-drivers.service", 8.4),
     ("machined-devices.service", 8.4),
     ("machined-kernel-arguments.service", 8.7),
@@ -22,10 +24,10 @@ const BOUNDS: [(&str, f32); 30] = [
     ("machined-trial.service", 8.7),
     ("machined-volumes.service", 8.4),
     ("machined-watchdog.service", 8.4),
-    // They freeze and thaw every file system, so they see all mounts as they are.
+    // These units freeze and thaw every file system, so they need the host's view of all mounts.
     ("qemu-guest-agent.service", 6.1),
     ("machined-thaw.service", 5.9),
-    // kube-proxy itself, with the rights for its rules.
+    // This unit runs kube-proxy, with the privileges to change its rules.
     ("machined-proxy-cleanup.service", 5.2),
     ("machined.service", 3.6),
     ("keepalived.service", 3.0),
@@ -47,12 +49,12 @@ fn the_threat_model_has_a_reason_for_each_capability_of_the_agent() {
         words.filter(|word| word.starts_with("CAP_")).collect()
     };
     let given = named(include_str!("../dist/machined.service"));
-    assert!(!given.is_empty(), "a unit that names none has all");
+    assert!(!given.is_empty(), "a unit that lists no capabilities has all of them");
     assert_eq!(named(include_str!("../../../docs/threat-model.md")), given);
 }
 
 mod exposure {
-    /// With the machine's own `systemd-analyze`.
+    /// These tests run the host's `systemd-analyze`.
     mod real {
         use std::collections::BTreeSet;
         use std::path::Path;
@@ -82,7 +84,7 @@ mod exposure {
                 let level = text.rsplit_once("Overall exposure level for ").unwrap().1;
                 let level = level.split_whitespace().nth(1).unwrap();
                 let level: f32 = level.parse().unwrap();
-                assert!(level <= most, "{name}: {level}, more than {most}\n{text}");
+                assert!(level <= most, "{name}: exposure is {level}, but the maximum is {most}\n{text}");
             }
         }
     }

@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    /// The words of the command that a line means.
+    /// Parses an example line and returns the subcommand that it invokes, such as `config get`.
     fn meant(line: &str) -> Result<String, String> {
         let typed = line.split(" > ").next().unwrap();
         let words = || typed.split(' ');
@@ -196,16 +196,16 @@ mod tests {
         for words in &all {
             assert!(!of(words).is_empty(), "`{words}` has no example");
             for line in of(words) {
-                // Longer ones are broken, and cannot be copied.
+                // Longer lines are wrapped in the help text, and then cannot be copied.
                 assert!(line.len() <= 96, "{line} is too long");
                 let meant = meant(line).unwrap_or_else(|why| panic!("{line}: {why}"));
-                assert!(meant.starts_with(words.as_str()), "{line} is no {words}");
+                assert!(meant.starts_with(words.as_str()), "{line} does not invoke {words}");
             }
         }
         for (words, _) in ALL {
             assert!(
                 all.iter().any(|name| name == words),
-                "there is no `{words}`"
+                "the command `{words}` has examples but does not exist"
             );
         }
         assert!(meant("machinectl config got -n cp1").is_err());

@@ -108,7 +108,7 @@ mod tests {
         }
         for said in ["v1.35", "v1.36.7", "v1.3", "v1", "1.36", "v3.6", ""] {
             let refused = image.kubernetes(Some(said)).unwrap_err().message;
-            let expected = format!("runs Kubernetes v1.37.3 or v1.36.8, not {said}");
+            let expected = format!("includes Kubernetes v1.37.3 or v1.36.8, not {said}");
             assert!(refused.ends_with(&expected), "{refused}");
         }
     }
@@ -130,7 +130,7 @@ mod tests {
         assert!(
             refused
                 .message
-                .ends_with("runs Kubernetes v1.36.8, not v1.37.3"),
+                .ends_with("includes Kubernetes v1.36.8, not v1.37.3"),
             "{}",
             refused.message
         );

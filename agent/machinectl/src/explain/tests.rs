@@ -41,11 +41,10 @@ fn every_problem_of_a_refused_document_is_told_once() {
     assert_eq!(failure.kind, Kind::Refused);
     assert_eq!(
         failure.message,
-        "cp1: the document is refused: 2 problems\n  \
-         4:3 machine.role: is unknown (did you mean `worker`?)\n  \
-         9:3 machine.role: is missing (did you mean `worker`?)"
+        "cp1: the machine rejected the config: 2 problems\n  4:3 machine.role: is unknown (did \
+         you mean `worker`?)\n  9:3 machine.role: is missing (did you mean `worker`?)"
     );
-    assert!(failure.next.unwrap().contains("another version"));
+    assert!(failure.next.unwrap().contains("a different version"));
     let conflict = tonic::Status::with_details(
         Code::FailedPrecondition,
         "",

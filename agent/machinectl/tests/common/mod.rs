@@ -1,10 +1,11 @@
-//! The binary in a home of its own.
+//! Runs the machinectl binary in an isolated home directory.
 
 use std::path::Path;
 
 use assert_cmd::Command;
 
-/// It knows nothing but this folder, also no kubectl that would ask somebody.
+/// Returns a machinectl command with `home` as its home, working directory and `PATH`, so it cannot
+/// find a kubectl that would contact a real cluster.
 pub(crate) fn at_home(home: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_machinectl"));
     command
@@ -16,7 +17,7 @@ pub(crate) fn at_home(home: &Path) -> Command {
     command
 }
 
-/// Runs it: exit code, standard output and standard error.
+/// Runs the command and returns its exit code, standard output and standard error.
 pub(crate) fn ran(command: &mut Command) -> (i32, String, String) {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();

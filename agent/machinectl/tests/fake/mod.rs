@@ -1,4 +1,4 @@
-//! A machine's API without a machine: real TLS, real gRPC, canned answers.
+//! A fake machine API server with real TLS, real gRPC and canned responses.
 
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -20,53 +20,54 @@ use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 
-/// How the machine behaves.
+/// The fake machine's enrollment state, which decides how it authenticates clients.
 #[derive(Clone)]
-#[allow(dead_code, reason = "each test file uses a part of this one")]
+#[allow(dead_code, reason = "each test file uses only part of this module")]
 pub enum Manner {
-    /// Has a config; takes clients of this authority.
+    /// Has a config, and accepts clients of the given CA.
     Configured,
-    /// Waits for its first config; takes clients of this authority.
+    /// Waits for its first config, and accepts clients of the given CA.
     Credential,
-    /// Waits for its first config and shows this code.
+    /// Waits for its first config, and accepts this enrollment code.
     Code(String),
-    /// Pretends to be a machine with a code: sends the client's own proof back.
+    /// Impersonates a machine with an enrollment code by echoing the client's proof.
     Reflects,
 }
 
-/// What a machine was given, and where it is.
+/// The fake machine's state and the requests that it received, shared with the test.
 #[derive(Clone, Default)]
 pub struct Seen {
     pub documents: Arc<Mutex<Vec<Vec<u8>>>>,
     pub proofs: Arc<Mutex<u32>>,
     pub snapshots: Arc<std::sync::atomic::AtomicU32>,
-    /// What was done, by whom: several machines may share it.
+    /// The actions performed, each prefixed with the machine's name. Several machines may share
+    /// this log.
     pub done: Arc<Mutex<Vec<String>>>,
     pub boots: Arc<std::sync::atomic::AtomicU32>,
-    /// How often it was asked since it booted, or got a config.
+    /// The number of status requests since the last boot or config change.
     pub looks: Arc<std::sync::atomic::AtomicU32>,
     pub mood: Mood,
-    /// What it logs, beside a greeting.
+    /// The log lines that the machine returns after its greeting.
     pub says: Arc<Mutex<Vec<String>>>,
-    /// The versions of its system; empty names of one that knows none.
+    /// The installed OS versions. Empty names simulate an agent that reports none.
     pub system: Arc<Mutex<SystemVersions>>,
-    /// What its config's secrets are.
+    /// Redacts the secrets of the machine's config from its logs.
     pub knows: Arc<Mutex<machine_config::Scrubber>>,
 }
 
-/// What becomes of what is asked of a machine.
+/// How the fake machine responds to operations.
 #[derive(Clone, Copy, Default, PartialEq)]
-#[allow(dead_code, reason = "each test file uses a part of this one")]
+#[allow(dead_code, reason = "each test file uses only part of this module")]
 pub enum Mood {
     #[default]
     Well,
-    /// It goes down only by force.
+    /// Refuses operations unless they are forced.
     Refuses,
-    /// It is never well again.
+    /// Never becomes healthy again after an operation.
     Sick,
-    /// It is to go down, and a disruption budget holds one of its pods.
+    /// Cannot go down, because a PodDisruptionBudget blocks the eviction of a pod.
     Held,
-    /// Another version of its system does not prove itself there.
+    /// A new OS version fails its health checks and is rolled back.
     GoesBack,
 }
 
@@ -78,7 +79,8 @@ struct Fake {
 }
 
 impl Fake {
-    /// After a failed trial, the first answer comes from the failed version, before its reboot.
+    /// After a failed trial boot, the first response still comes from the failed version, before it
+    /// reboots.
     fn system(&self) -> SystemVersions {
         let mut system = self.seen.system.lock().unwrap();
         let answer = system.clone();
@@ -89,7 +91,7 @@ impl Fake {
     }
 }
 
-#[allow(dead_code, reason = "each test file uses a part of this one")]
+#[allow(dead_code, reason = "each test file uses only part of this module")]
 pub fn authority() -> Authority {
     Authority::generate(AuthorityKind::Machine, SystemTime::now()).unwrap()
 }
@@ -115,7 +117,8 @@ impl Fake {
         }
     }
 
-    /// As logs have it, after a greeting; without what is secret, where somebody asks for that.
+    /// Returns the greeting followed by the configured log lines, with secrets removed if `redact`
+    /// is set.
     fn logged(&self, greeting: String, redact: bool) -> Vec<LogLine> {
         let said = self.seen.says.lock().unwrap().clone();
         let line = |message: String| LogLine {
@@ -141,7 +144,8 @@ impl Fake {
         Ok(())
     }
 
-    /// Not at once, and not where it is sick since something was done to it.
+    /// Whether the machine reports itself healthy. After an operation, the first status request
+    /// reports unhealthy; with the `Unhealthy` behavior, all of them do.
     fn is_well(&self) -> bool {
         let looks = self.seen.looks.fetch_add(1, Ordering::SeqCst);
         let touched = !self.seen.done.lock().unwrap().is_empty();
@@ -155,12 +159,12 @@ impl Fake {
 }
 
 /// Starts a machine named `cp1` on a free port of the loopback address.
-#[allow(dead_code, reason = "each test file uses a part of this one")]
+#[allow(dead_code, reason = "each test file uses only part of this module")]
 pub fn start(authority: &Authority, manner: Manner) -> (u16, Seen) {
     start_as(authority, "cp1", manner, Seen::default())
 }
 
-/// The same, of another name.
+/// Starts a machine with the given name and state on a free loopback port.
 pub fn start_as(authority: &Authority, name: &str, manner: Manner, seen: Seen) -> (u16, Seen) {
     let organization = match manner {
         Manner::Configured => "machined:node",
@@ -232,7 +236,7 @@ async fn serve(config: ServerConfig, fake: Fake, port: std::sync::mpsc::Sender<u
     router.serve_with_incoming(incoming).await.unwrap();
 }
 
-/// A TLS stream that tells its exporter to the calls that come over it.
+/// A TLS stream that passes its exported keying material to the gRPC calls on it.
 struct Accepted {
     inner: TlsStream<tokio::net::TcpStream>,
     exporter: Exporter,
@@ -470,7 +474,7 @@ impl MachineService for Fake {
         })
     }
     async fn inspect(&self, _: Request<InspectRequest>) -> Answer<InspectResponse> {
-        // What was planned, or seen.
+        // One response serves as both the plan and the observation.
         let begun = self.name == "begun";
         answer(InspectResponse {
             json: format!(r#"{{"stages":[],"bootstrap_ordered":{begun}}}"#),
@@ -537,7 +541,7 @@ impl MachineService for Fake {
         use sha2::Digest;
         let data = vec![7; 4096];
         let mut digest = sha2::Sha256::digest(&data).to_vec();
-        // The second one breaks off.
+        // Every snapshot after the first is truncated.
         if self
             .seen
             .snapshots
@@ -823,7 +827,7 @@ impl MachineService for Fake {
         if !asked.dry_run && !refused {
             assert_eq!(
                 asked.confirmed, disks,
-                "the order repeats the dry run's list"
+                "the reset request must repeat the dry run's disk list"
             );
             self.done(&format!("reset {:?} {:?}", asked.scope(), asked.disks));
         }
@@ -866,7 +870,7 @@ impl MachineService for Fake {
     }
 }
 
-/// As etcd gives one: with its digest at the end.
+/// Returns a snapshot in etcd's format: the data followed by its SHA-256 digest.
 fn snapshot_of(data: &[u8]) -> Vec<u8> {
     use sha2::Digest;
     [data, &sha2::Sha256::digest(data)].concat()

@@ -9,12 +9,13 @@ use sha2::Digest;
 
 use super::*;
 
-/// A program that is up for so long has taken what it was given.
+/// A component that stays up for this long has accepted its settings.
 const CALM: Duration = Duration::from_secs(180);
 
 const IMAGE: &str = "v1.37.3";
 
-/// The control plane's document with this many pods, by the next generation.
+/// Accepts a new generation of the control plane config, with the kubelet's `maxPods` set to
+/// `pods`.
 fn accept(ledger: &Ledger, pods: u32) -> Arc<Entry> {
     let words = format!("machine:\n  kubelet: {{extraConfig: {{maxPods: {pods}}}}}\n");
     let text = cluster().control_plane.replacen("machine:\n", &words, 1);
@@ -27,7 +28,7 @@ fn accept_text(ledger: &Ledger, text: String) -> Arc<Entry> {
     ledger.get(number.unwrap()).unwrap()
 }
 
-/// One that was enrolled in this boot.
+/// Returns a machine that was enrolled during the current boot.
 fn machine() -> (Scratch, Arc<Ledger>, Fallback) {
     let scratch = Scratch::new();
     let ledger = enrolled(scratch.path(), &cluster().control_plane);
@@ -44,7 +45,7 @@ fn pods(fallback: &Fallback, entry: &Entry) -> Option<u64> {
     config.kubelet().extra_config.get("maxPods")?.as_u64()
 }
 
-/// A kubelet that was restarted so often and whose node is Ready.
+/// Returns the observation of a kubelet with the given restart count whose node is Ready.
 fn well(restarts: u32) -> (Observed, [StageStatus; 1]) {
     let node = NodeSeen {
         ready: true,
@@ -74,7 +75,8 @@ fn runs(fallback: &mut Fallback, entry: &Entry) {
     }
 }
 
-/// Whether it is given something else from now on.
+/// Simulates a kubelet crash loop, and returns whether the kubelet gets different settings as a
+/// result.
 fn ends(fallback: &mut Fallback, entry: &Entry) -> bool {
     let looping = Looping {
         name: "kubelet.service".to_owned(),
@@ -131,7 +133,7 @@ fn who_ends_over_new_settings_goes_on_with_those_of_before() {
     assert_eq!(
         fallback.pause(Instant::now()),
         None,
-        "nothing is waited for"
+        "no settings are still being evaluated"
     );
 
     let second = accept(&ledger, 60);
@@ -141,16 +143,16 @@ fn who_ends_over_new_settings_goes_on_with_those_of_before() {
     let wrong = fallback.conditions(&second);
     assert_eq!((wrong.len(), wrong[0].kind), (1, Kind::SettingsRefused));
     assert_eq!(wrong[0].log, ["must not be negative"]);
-    let words = "generation 3, and runs with those of generation 2";
+    let words = "generation 3, and now runs with the extra settings of generation 2";
     assert!(wrong[0].message.ends_with(words), "{}", wrong[0].message);
 
-    // Known after a boot too: nobody waits for it to end once more.
+    // The fallback survives a reboot, so the kubelet does not have to crash again.
     let mut fallback = on(&ledger, IMAGE);
     assert_eq!(pods(&fallback, &second), Some(50));
-    // That it runs now says nothing of what it refused.
+    // Running with the old settings does not clear the record of the rejected settings.
     runs(&mut fallback, &second);
     assert_eq!(fallback.refusing(3), [(Program::Kubelet, Some(2))]);
-    // Whatever is applied next is tried.
+    // The next applied config is always tried.
     let third = accept(&ledger, 60);
     assert_eq!(pods(&fallback, &third), Some(60));
     assert_eq!(fallback.conditions(&third), []);
@@ -163,7 +165,7 @@ fn a_first_config_costs_its_extra_settings_alone() {
     assert!(ends(&mut fallback, &entry));
     assert_eq!(pods(&fallback, &entry), None);
     let message = &fallback.conditions(&entry)[0].message;
-    assert!(message.ends_with("runs without any"), "{message}");
+    assert!(message.ends_with("runs without extra settings"), "{message}");
 }
 
 #[test]
@@ -171,7 +173,7 @@ fn what_has_run_is_taken_from_nobody_but_by_another_image() {
     let (_scratch, ledger, mut fallback) = machine();
     let entry = accept(&ledger, 50);
     runs(&mut fallback, &entry);
-    assert!(!ends(&mut fallback, &entry), "it is something else");
+    assert!(!ends(&mut fallback, &entry), "the crash has a cause other than the settings");
     assert_eq!(pods(&fallback, &entry), Some(50));
 
     let mut later = on(&ledger, "v1.36.8");
@@ -188,22 +190,23 @@ fn a_later_image_begins_with_the_settings_of_before_too() {
 
     let mut later = on(&ledger, "v1.36.8");
     assert_eq!(pods(&later, &entry), Some(50));
-    // It refuses those as well.
+    // The kubelet of the new image rejects the fallback settings too.
     assert!(ends(&mut later, &entry));
     assert_eq!(pods(&later, &entry), None);
-    assert!(!ends(&mut later, &entry), "nothing is left to take away");
+    assert!(!ends(&mut later, &entry), "there are no more settings to drop");
 }
 
 #[test]
 fn ends_of_before_are_not_counted_against_what_is_given_instead() {
     let (_scratch, ledger, mut fallback) = machine();
     runs(&mut fallback, &accept(&ledger, 50));
-    // With a later image a new config comes into force, and both are refused.
+    // A new config becomes active together with a new image, which rejects both the new and the old
+    // settings.
     let entry = accept(&ledger, 60);
     let mut later = on(&ledger, "v1.36.8");
     assert!(ends(&mut later, &entry));
     for _ in 0..3 {
-        assert!(!ends(&mut later, &entry), "a pod's log of before");
+        assert!(!ends(&mut later, &entry), "these crashes predate the fallback");
         assert_eq!(pods(&later, &entry), Some(50));
     }
     runs(&mut later, &entry);
@@ -229,7 +232,7 @@ fn what_an_earlier_release_ran_with_is_taken_for_good_once() {
     let of_this_boot = on(&ledger, IMAGE);
     assert!(
         !of_this_boot.has_run(Program::Kubelet, 2),
-        "nobody has seen it run"
+        "the kubelet has not been observed running with these settings"
     );
 
     let forget = || std::fs::remove_file(scratch.path().join("ledger/extras")).unwrap();

@@ -18,6 +18,6 @@ async fn a_machine_goes_on_though_its_authority_has_not_begun() {
             board,
         )
         .unwrap();
-        assert_eq!(identity.signed, None, "it is asked for again");
+        assert_eq!(identity.signed, None, "the certificate must be requested again later");
     }
 }

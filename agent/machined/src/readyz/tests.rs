@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use super::*;
 
-/// Far more patient than the test: who waits for that long has not seen that it hangs.
+/// Much longer than the test's own timeout, so a check that misses a hang makes the test fail.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 fn wish() -> Wish {
@@ -19,7 +19,8 @@ fn wish() -> Wish {
     }
 }
 
-/// What is said of one that has been quick, and is ready only once it has said that it lives.
+/// Checks a previously fast server that answers `/readyz` only after it has received the `/version`
+/// liveness request.
 async fn said_slowly() -> Readiness {
     let lives = Arc::new(Notify::new());
     let api = ApiServer::start_with(move |asked| match asked.path.as_str() {
@@ -48,10 +49,11 @@ async fn said_slowly() -> Readiness {
 
 #[tokio::test]
 async fn one_that_is_slow_to_be_ready_is_told_from_one_that_hangs() {
-    // Ready once it was asked whether it lives, which is too late for one that does not say so.
+    // This server answers `/readyz` only after the hang timeout, but it responds to the liveness
+    // request.
     assert_eq!(said_slowly().await, Readiness::Ready);
 
-    // Accepts connections, and never says a word.
+    // This server accepts connections but never responds.
     let hangs = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let api = ApiServer::start(|_| (200, serde_json::Value::Null)).await;
     let client = api.client_at(hangs.local_addr().unwrap().port());
@@ -62,7 +64,7 @@ async fn one_that_is_slow_to_be_ready_is_told_from_one_that_hangs() {
     let said = timeout(Duration::from_secs(60), asked).await;
     assert_eq!(said.unwrap(), Readiness::Nothing);
     assert!(kept.is_none());
-    // What was never answered says nothing of its pace.
+    // An unanswered request does not affect the response time estimate.
     assert_eq!(pace.0, Duration::from_millis(5));
 }
 
@@ -90,7 +92,7 @@ fn doubt_follows_how_long_answers_take_here() {
         ..wish()
     };
     let mut pace = Pace::new(wish.patience);
-    assert_eq!(pace.doubt(&wish), wish.patience, "nothing is known yet");
+    assert_eq!(pace.doubt(&wish), wish.patience, "no response time has been measured yet");
     for _ in 0..100 {
         pace.took(Duration::from_millis(4));
     }
@@ -105,7 +107,7 @@ fn doubt_follows_how_long_answers_take_here() {
 async fn an_election_moves_nothing_and_silence_does_at_once() {
     let (wish, mut blip) = (wish(), Blip::default());
     for _ in 0..3 {
-        // Each for less than half a second where questions are 100 ms apart.
+        // Each unready period lasts less than half a second at a check interval of 100 ms.
         for _ in 0..Blip::QUESTIONS {
             assert!(blip.ready(Readiness::Unready, true, &wish));
             tokio::time::advance(wish.interval - Duration::from_millis(1)).await;
@@ -115,7 +117,7 @@ async fn an_election_moves_nothing_and_silence_does_at_once() {
     assert!(!blip.ready(Readiness::Nothing, true, &wish));
     assert!(
         !blip.ready(Readiness::Unready, false, &wish),
-        "it was not ready"
+        "a server that was not ready gets no grace period"
     );
     assert!(blip.ready(Readiness::Unready, true, &wish));
     tokio::time::advance(wish.interval * Blip::QUESTIONS).await;
@@ -129,7 +131,7 @@ async fn who_refuses_strangers_is_ready_unless_it_has_just_started() {
     assert!(!blip.ready(Readiness::Refuses, false, &wish));
     tokio::time::advance(Duration::from_secs(5)).await;
     assert!(!blip.ready(Readiness::Refuses, false, &wish));
-    // It had, and tells now.
+    // The server had just started, and now reports its readiness.
     assert!(!blip.ready(Readiness::Unready, false, &wish));
     assert!(blip.ready(Readiness::Ready, false, &wish));
     assert!(blip.ready(Readiness::Refuses, true, &wish));
@@ -139,7 +141,7 @@ async fn who_refuses_strangers_is_ready_unless_it_has_just_started() {
     tokio::time::advance(Blip::RULES).await;
     assert!(
         blip.ready(Readiness::Refuses, false, &wish),
-        "it always does"
+        "this server always forbids anonymous requests"
     );
 }
 

@@ -83,10 +83,10 @@ mod tests {
                 observed
             })
         };
-        // A first member too: the others may come at any time.
+        // This includes a single member, because other members may join at any time.
         assert_eq!([pause(3, true), pause(1, true)], [LEADS; 2]);
         assert_eq!(pause(3, false), SETTLED);
-        // Without an etcd of its own.
+        // This machine runs no etcd member.
         let mut without = Observed::default();
         without.host.holds_virtual_ip = true;
         assert_eq!(settled_for(&without), SETTLED);
@@ -97,14 +97,15 @@ mod tests {
         let quick = Duration::from_millis(10);
         let pauses: Vec<_> = (0..60).map(|looks| waiting(looks, quick, quick)).collect();
         assert!(pauses.is_sorted() && pauses[0] < WAITING.1 && pauses[59] == CALM);
-        // Half a minute in which nobody waits for more than a second.
+        // For about the first half minute, no pause is longer than a second.
         let patient = &pauses[..QUICK.0 + WAITING.0];
         assert!(patient.iter().sum::<Duration>() >= Duration::from_secs(28));
         let slow = Duration::from_millis(300);
         assert_eq!(waiting(0, slow, slow), slow * REST);
-        // It waited for somebody else.
+        // The pass spent most of its time waiting rather than using the CPU.
         assert_eq!(waiting(0, slow, quick), slow);
-        // However slow: what is waited for may have come.
+        // The pause is capped however slow the pass was, because the awaited change may have
+        // happened.
         let minute = Duration::from_secs(60);
         assert_eq!(waiting(0, minute, minute), CALM);
     }

@@ -147,11 +147,11 @@ cluster:
         assert_eq!(
             found(&said(true, &sysctl), &said(false, &modules)),
             [
-                own("vm.no_such", "this kernel has no such parameter"),
-                own("vm.swappiness", "`500` is refused: Invalid argument"),
+                own("vm.no_such", "the running kernel has no such sysctl"),
+                own("vm.swappiness", "the kernel rejected the value `500`: Invalid argument"),
                 own("no_such_module", "Failed to find module 'no_such_module'"),
             ],
-            "the value 7 was an earlier config's"
+            "the value 7 belongs to an earlier config"
         );
     }
 

@@ -54,8 +54,8 @@ mod tests {
         lines.extend((0..40).map(|n| format!("goroutine {n} [running]:")));
         let quote = quoted(&lines);
         assert!(quote[0].contains("unknown flag: --x"), "{quote:?}");
-        assert_eq!(quote.len(), 1, "stacks say nothing: {quote:?}");
-        // One among the last lines takes none of them away.
+        assert_eq!(quote.len(), 1, "stack traces must be omitted: {quote:?}");
+        // A fatal line among the last lines does not displace any of them.
         let near = log(&["1", "2", "3", "panic: x", "5", "6"]);
         assert_eq!(quoted(&near), ["2", "3", "panic: x", "5", "6"]);
     }

@@ -35,7 +35,7 @@ fn look_of(observed: &Observed) -> Look<'_> {
     }
 }
 
-/// With these lines below `cluster`.
+/// Returns a minimal config with `lines` inserted under `cluster:`.
 fn config(lines: &str) -> machine_config::MachineConfig {
     let text = include_str!("../../../config/tests/documents/accepted/least.yaml");
     let text = text.replacen("cluster:\n", &format!("cluster:\n{lines}"), 1);
@@ -101,14 +101,14 @@ fn room_has_a_threshold_that_does_not_flap() {
     let (mib, gib) = (1 << 20, 1 << 30);
     assert_eq!(short_of(&room(100 * gib, 100 * mib, None), false), None);
     assert!(short_of(&room(100 * gib, 99 * mib, None), false).is_some());
-    // Once it was full it takes twice as much.
+    // A full file system needs twice the threshold to recover.
     assert!(short_of(&room(100 * gib, 199 * mib, None), true).is_some());
     assert_eq!(short_of(&room(100 * gib, 200 * mib, None), true), None);
-    // A small one is measured by its size.
+    // The threshold of a small file system depends on its size.
     assert_eq!(short_of(&room(gib, 40 * mib, None), false), None);
     assert!(short_of(&room(gib, 20 * mib, None), false).is_some());
     let few = short_of(&room(gib, gib, Some(10)), false);
-    assert_eq!(few.as_deref(), Some("room for 10 more files"));
+    assert_eq!(few.as_deref(), Some("only 10 inodes are free"));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn rules_that_are_not_loaded_have_a_name_of_their_own() {
     let failed = |name| StageStatus {
         name,
         verdict: StageVerdict::Failed,
-        message: "cannot reload machined-firewall.service: the job's result is failed".to_owned(),
+        message: "cannot reload machined-firewall.service: the systemd job finished with result failed".to_owned(),
         ..StageStatus::default()
     };
     let stages = [failed("firewall"), failed("host")];
@@ -150,14 +150,14 @@ fn rules_that_are_not_loaded_have_a_name_of_their_own() {
 #[test]
 fn a_config_for_another_image_says_what_to_write() {
     let misfit = machine_plan::minors::Misfit {
-        why: "v1.36.8 does not fit this system's image, which has Kubernetes v1.37.3".to_owned(),
+        why: "Kubernetes v1.36.8 is not compatible with this OS image, which has Kubernetes v1.37.3".to_owned(),
         instead: "v1.37.3".to_owned(),
     };
     let found = look(&Observed::default(), |look| look.misfit = Some(misfit));
     assert_eq!(kinds(&found), [Kind::KubernetesVersion]);
     assert_eq!(
         found[0].next_step,
-        "write v1.37.3 into cluster.kubernetesVersion, and apply the config"
+        "set cluster.kubernetesVersion to v1.37.3, and apply the config"
     );
 }
 
@@ -209,7 +209,7 @@ fn a_crash_loop_quotes_its_log_and_its_result() {
     assert_eq!(kinds(&found), [Kind::UnitCrashLoop, Kind::PodCrashLoop]);
     assert_eq!(
         found[0].message,
-        "7 restarts, last result exit-code (status 1)"
+        "the unit was restarted 7 times; last result: exit-code (status 1)"
     );
     assert_eq!(found[0].log, ["F no"]);
     assert!(found[0].next_step.contains("logs kubelet.service"));
@@ -235,9 +235,9 @@ fn a_loop_is_seen_also_while_it_happens_to_run_and_is_over_when_it_stays_up() {
     assert_eq!(at(5, 1, true), None);
     assert_eq!(at(10, 2, false), None);
     assert_eq!(at(15, 3, true).unwrap().recent, 3);
-    assert!(at(74, 3, true).is_some(), "not calm for a minute yet");
+    assert!(at(74, 3, true).is_some(), "the unit has not been up for a minute yet");
     assert_eq!(at(75, 3, true), None);
-    assert!(at(80, 4, true).is_some(), "it is the same loop");
+    assert!(at(80, 4, true).is_some(), "another crash continues the same crash loop");
 }
 
 #[test]
@@ -245,11 +245,11 @@ fn a_start_on_purpose_ends_a_loop_at_once() {
     let mut crashes = Crashes::default();
     let mut at =
         |seconds, restarts, up| crashes.note("x", seen(restarts, up), Duration::from_secs(seconds));
-    // An agent that starts into a loop sees it where the unit is down.
+    // An agent that starts during a crash loop detects it as soon as the unit is down.
     assert_eq!(at(0, 40, true), None);
     assert!(at(1, 40, false).is_some());
     assert_eq!(at(2, 0, true), None);
-    // Rare restarts are no loop.
+    // Infrequent restarts are not a crash loop.
     assert_eq!(at(1000, 1, true), None);
     assert_eq!(at(2000, 2, true), None);
     assert_eq!(at(3000, 3, true), None);
@@ -266,7 +266,7 @@ fn restarts_that_were_anothers_doing_are_forgotten() {
         )
     };
     assert_eq!(note(&mut crashes, 0, 0), None);
-    // The API server was away, and it ended three times for that.
+    // The scheduler exited three times because the API server was down.
     crashes.forget("kube-scheduler");
     assert_eq!(note(&mut crashes, 3, 60), None);
     assert!(note(&mut crashes, 6, 120).is_some());
@@ -283,7 +283,7 @@ fn a_condition_is_said_once_when_it_comes_and_once_when_it_goes() {
     let since = board.conditions()[0].since_ms;
     assert!(since > 0);
     board.set_conditions(Source::Look, vec![full("8 MiB"), other]);
-    // What another source finds is its own business.
+    // An update from another source does not affect these conditions.
     board.set_conditions(Source::Audit, Vec::new());
     let now = board.conditions();
     assert_eq!((now.len(), now[0].since_ms), (2, since));
@@ -293,11 +293,11 @@ fn a_condition_is_said_once_when_it_comes_and_once_when_it_goes() {
     let said = SAID.lock().unwrap().join("\n");
     assert_eq!(said.matches("disk-full /var: 9 MiB").count(), 1);
     assert_eq!(said.matches("disk-full /var").count(), 2);
-    assert!(said.contains("machined: disk-full /var is over"));
+    assert!(said.contains("machined: disk-full /var is resolved"));
     let (events, _) = board.events_from(0);
     let of_disk = events.iter().filter(|event| event.object == "/var");
     let told: Vec<_> = of_disk.map(|event| event.message.as_str()).collect();
-    assert_eq!(told, ["disk-full: 9 MiB", "disk-full: over"]);
+    assert_eq!(told, ["disk-full: 9 MiB", "disk-full: resolved"]);
 }
 
 #[test]
@@ -326,11 +326,11 @@ fn etcds_room_and_disk_are_told_in_figures() {
     assert_eq!(said(&filled(1600, &[])), "");
     assert_eq!(
         said(&filled(1650, &[])),
-        "etcd-full: its database holds 1650 MiB of 2048 MiB"
+        "etcd-full: etcd's database uses 1650 MiB of its 2048 MiB quota"
     );
     assert_eq!(
         said(&filled(10, &["NOSPACE"])),
-        "etcd-full: its database holds 10 MiB of 2048 MiB, and takes no writes"
+        "etcd-full: etcd's database uses 10 MiB of its 2048 MiB quota, and etcd rejects writes"
     );
     let mut slow = Observed::default();
     slow.etcd.slow_writes = Some(SlowWrites {
@@ -338,7 +338,7 @@ fn etcds_room_and_disk_are_told_in_figures() {
         all: 300,
         seconds: 61,
     });
-    assert!(said(&slow).starts_with("etcd-slow: 12 of 300 writes to its log within 61 s took"));
+    assert!(said(&slow).starts_with("etcd-slow: 12 of 300 writes to etcd's write-ahead log in 61 s took"));
 }
 
 #[test]

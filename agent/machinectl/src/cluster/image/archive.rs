@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use crate::files;
 
-    /// Serves a file to whoever asks, and nothing else.
+    /// Starts a local HTTP server that answers every request with `file`, and returns its URL.
     fn served(file: &Path) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap();
@@ -157,23 +157,23 @@ mod tests {
         assert_eq!(
             get(&source, None).unwrap(),
             source,
-            "a folder is what it is"
+            "a directory is used as it is"
         );
         assert!(
             get(url, None)
                 .unwrap_err()
                 .message
-                .contains("does not say which")
+                .contains("requires a digest")
         );
         assert!(get(&source, Some(&"0".repeat(64))).is_err());
         assert!(get(url, Some("sha256:12")).is_err());
         let other = get(url, Some(&"0".repeat(64))).unwrap_err();
-        assert!(other.message.contains("another image"), "{}", other.message);
+        assert!(other.message.contains("digest mismatch"), "{}", other.message);
         let digest = format!("sha256:{}", digest_of(&file).unwrap());
         let place = get(url, Some(&digest)).unwrap();
         assert_eq!(std::fs::read(place.join("vmlinuz")).unwrap(), b"kernel");
         assert_eq!(get(&file, None).unwrap(), place);
         let left = std::fs::read_dir(&images).unwrap().count();
-        assert_eq!(left, 1, "what is half done goes");
+        assert_eq!(left, 1, "partial downloads must be removed");
     }
 }

@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    /// As etcd's database has it: the key, numbers, and the object.
+    /// Returns an entry as etcd's database stores it: the key, the revision numbers and the object.
     fn entry(value: &[u8], pem: &str) -> Vec<u8> {
         let key = b"\x0a\x2b/registry/configmaps/default/kube-root-ca.crt\x10\x07\x18\x07\x20\x01\x2a\xff\x0b";
         let data = b"\x0a\x02v1\x12\x09ConfigMap...managed fields...\x0a\x06ca.crt\x12\xd0\x0b";

@@ -112,7 +112,7 @@ mod tests {
         }
     }
 
-    /// With Debian's promtool.
+    /// These tests run Debian's promtool.
     mod real {
         use std::process::Command;
 
@@ -128,7 +128,7 @@ mod tests {
             let untold: Vec<_> = names
                 .filter(|name| !causes.contains(&format!("alertname: {name}")))
                 .collect();
-            assert!(untold.is_empty(), "nothing causes {untold:?}");
+            assert!(untold.is_empty(), "alerts_test.yml has no test for {untold:?}");
             let mut promtool = Command::new("promtool");
             promtool
                 .args(["test", "rules", "alerts_test.yml"])

@@ -115,7 +115,7 @@ fn a_stopped_rollout_is_a_finding_by_the_latest_word() {
         let rollout = Rollout {
             version: "1.2.0".into(),
             state: state.into(),
-            message: "w1: it went back".into(),
+            message: "w1: the machine rolled back".into(),
             next_step: "machinectl rollout resume".into(),
             total: 4,
             looked_ms,
@@ -134,11 +134,11 @@ fn a_stopped_rollout_is_a_finding_by_the_latest_word() {
     let stopped = || says("cp1", "v1.37.3", "stopped", 2);
     assert_eq!(
         told(&[stopped(), says("cp2", "v1.37.3", "running", 1)]),
-        "(cluster): rollout: rollout of 1.2.0: 0 of 4 done; stopped: w1: it went back\n  next: machinectl rollout resume\n"
+        "(cluster): rollout: rollout of 1.2.0: 0 of 4 machines done; stopped: w1: the machine rolled back\n  next: machinectl rollout resume\n"
     );
     assert_eq!(
         told(&[stopped(), says("cp2", "v1.36.8", "running", 3)]),
-        "(cluster): Kubernetes versions: v1.36.8, v1.37.3\n  next: a rollout is open: machinectl rollout status\n"
+        "(cluster): Kubernetes versions: v1.36.8, v1.37.3\n  next: a rollout has not finished; check it with: machinectl rollout status\n"
     );
 }
 
@@ -160,6 +160,6 @@ fn two_clusters_of_the_same_secrets_are_told_apart() {
     assert!(
         apart[0]
             .cause
-            .starts_with("cp1 and cp3 have no member in common")
+            .starts_with("cp1 and cp3 have no etcd member in common")
     );
 }

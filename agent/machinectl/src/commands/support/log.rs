@@ -141,7 +141,7 @@ mod tests {
             kept.push(format!("{number}\n"));
         }
         let text = kept.text("");
-        assert!(text.starts_with("[2 older lines are left out]\n2\n3\n"));
+        assert!(text.starts_with("[2 older lines omitted]\n2\n3\n"));
         assert!(text.ends_with(&format!("\n{}\n", LINES + 1)));
         kept.push("x".repeat(BYTES));
         assert_eq!((kept.lines.len(), kept.bytes), (1, BYTES));

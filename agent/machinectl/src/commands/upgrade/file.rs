@@ -202,12 +202,12 @@ mod tests {
             .collect()
             .await;
         let [Part::Wish(wish), rest @ ..] = sent.as_slice() else {
-            panic!("no head")
+            panic!("the stream does not start with a header")
         };
         assert_eq!(wish.manifest_signatures, b"sig");
         let blobs = rest.iter().map(|part| match part {
             Part::Blob(blob) => &blob[..],
-            Part::Wish(_) => panic!("two heads"),
+            Part::Wish(_) => panic!("the stream has a second header"),
         });
         assert!(
             blobs
@@ -224,11 +224,11 @@ mod tests {
             |path: &Path, digest: Option<&str>| Release::open(path, digest).err().unwrap().message;
         let short = file(folder.path(), b"short", 6);
         assert!(told(&short, None).contains("kernel.efi is missing"));
-        assert!(told(&short, Some(&"00".repeat(32))).contains("another file"));
+        assert!(told(&short, Some(&"00".repeat(32))).contains("digest mismatch"));
         assert!(told(Path::new("https://releases.example/1"), None).contains("URL"));
         assert!(told(folder.path(), None).contains("release"));
         let other = folder.path().join("other");
         files::write(&other, b"not a tar archive at all", files::Access::Everyone).unwrap();
-        assert!(told(&other, None).contains("no release"));
+        assert!(told(&other, None).contains("not a release file"));
     }
 }

@@ -48,15 +48,15 @@ fn only_what_is_shown_is_asked_for() {
     dashboard.wish(Wish::View(View::Events));
     assert_eq!(dashboard.watch(), Some(Watch::Events(0)));
     dashboard.wish(Wish::Machine(5));
-    assert_eq!(dashboard.watch(), Some(Watch::Events(2)), "the last one");
+    assert_eq!(dashboard.watch(), Some(Watch::Events(2)), "the selection stops at the last machine");
     dashboard.wish(Wish::NextView);
     dashboard.wish(Wish::Unit(1));
     assert_eq!(dashboard.watch(), Some(Watch::Log(2, "kubelet")));
     dashboard.wish(Wish::NextView);
-    assert_eq!(dashboard.watch(), None, "nobody is known to have a member");
+    assert_eq!(dashboard.watch(), None, "no machine is known to run etcd");
     dashboard.hear(status("controlplane"), now);
     dashboard.hear(News::Status(2, Box::new(role_of("worker"))), now);
-    assert_eq!(dashboard.watch(), Some(Watch::Etcd(0)), "a worker has none");
+    assert_eq!(dashboard.watch(), Some(Watch::Etcd(0)), "a worker runs no etcd, so a control plane is queried");
     dashboard.hear(News::Silent(0, "off".into()), now);
     assert_eq!(dashboard.watch(), None);
     dashboard.wish(Wish::NextView);
@@ -94,5 +94,5 @@ fn a_log_without_lines_is_told_from_one_that_is_asked_for() {
     dashboard.hear(News::Begins, now);
     assert!(dashboard.begun);
     dashboard.wish(Wish::Unit(1));
-    assert!(!dashboard.begun, "another one is asked for");
+    assert!(!dashboard.begun, "the other unit's log is still loading");
 }

@@ -1,5 +1,5 @@
-//! Pictures, drawn from what real machines answered: `tests/answers` has it as `-o json` printed it. `UPDATE=1`
-//! writes the pictures anew.
+//! Snapshot tests of the dashboard. The inputs in `tests/answers` are real machines' responses, as
+//! printed by `-o json`. `UPDATE=1` regenerates the snapshots in `tests/pictures`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -94,14 +94,15 @@ fn etcd(said: &Value) -> EtcdStatusResponse {
             ..EtcdMemberStatus::default()
         }),
         findings: vec![EtcdFinding {
-            cause: "cp3 does not answer".into(),
-            next_step: "bring it back, or: machinectl etcd remove cp3".into(),
+            cause: "cp3 is not responding".into(),
+            next_step: "start the machine, or run: machinectl etcd remove cp3".into(),
         }],
         ..EtcdStatusResponse::default()
     }
 }
 
-/// Three control planes, of which the last has been silent for 75 seconds.
+/// Returns a dashboard of three control planes. The snapshots show the last as unreachable for 75
+/// seconds.
 fn dashboard(began: Instant) -> Dashboard {
     let answers = answers("status.json").remove(0);
     let machines = answers.as_array().unwrap();
@@ -111,12 +112,12 @@ fn dashboard(began: Instant) -> Dashboard {
         let status = Box::new(status(&machine["result"]));
         dashboard.hear(News::Status(at, status), began);
     }
-    let silent = "cp3 at 192.0.2.13:50000 does not answer within 10s".to_owned();
+    let silent = "cp3 at 192.0.2.13:50000 did not respond within 10s".to_owned();
     dashboard.hear(News::Silent(2, silent), began);
     dashboard
 }
 
-/// The picture is the one that is kept.
+/// Asserts that the rendered dashboard matches the stored snapshot `name`.
 fn shows(name: &str, dashboard: &Dashboard, size: (u16, u16), began: Instant) {
     let mut terminal = Terminal::new(TestBackend::new(size.0, size.1)).unwrap();
     let now = began + Duration::from_secs(75);
@@ -159,7 +160,7 @@ fn machines_and_what_the_chosen_one_says() {
     dashboard.wish(Wish::View(View::Logs));
     dashboard.hear(
         News::Broken(
-            "cp2: logs is not permitted: this call needs the role operator; ann has reader".into(),
+            "cp2: logs is not permitted: this call requires the operator role; the role of ann is reader".into(),
         ),
         began,
     );
@@ -170,7 +171,7 @@ fn machines_and_what_the_chosen_one_says() {
         ..LogLine::default()
     };
     dashboard.hear(
-        News::Line(line("machined: cp2 serves the machine API", 6)),
+        News::Line(line("machined: cp2 is serving the machine API", 6)),
         began,
     );
     dashboard.hear(News::Line(line(&"long ".repeat(30), 3)), began);
@@ -187,7 +188,7 @@ fn a_rollout_is_shown_as_the_control_plane_has_it_that_read_it_last() {
     let mut dashboard = dashboard(began);
     for (at, done, state, message) in [
         (0, 1, "running", ""),
-        (1, 2, "held", "cp3: it does not answer"),
+        (1, 2, "held", "cp3: the machine is not responding"),
     ] {
         let status = dashboard.machines[at].status.as_mut().unwrap();
         status.rollout = Some(Rollout {

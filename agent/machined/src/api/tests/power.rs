@@ -1,4 +1,4 @@
-//! Orders to go down.
+//! Tests the API calls that reboot, shut down or reset a machine.
 
 use super::*;
 
@@ -64,7 +64,7 @@ async fn a_machine_that_is_needed_refuses_and_goes_without_a_look_by_force() {
     };
     let id = client.reboot(request).await.unwrap().into_inner().order;
     let done = || served.control.done.lock().unwrap().clone();
-    wait_while(|| done().is_empty(), "it goes down").await;
+    wait_while(|| done().is_empty(), "the forced reboot starts").await;
     assert_eq!(done(), [format!("go down {id}")]);
 }
 

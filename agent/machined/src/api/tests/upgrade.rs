@@ -1,4 +1,4 @@
-//! Another version of the system.
+//! Tests the API calls that stage an OS release, upgrade to it and roll back.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use data_encoding::BASE64;
@@ -12,7 +12,7 @@ use super::*;
 const USR: &[u8] = b"a system";
 const IMAGE: &[u8] = b"a kernel image";
 
-/// The head of a release that is signed by the key of the roots.
+/// Returns the first message of a release upload. `key` signs both the manifest and the key list.
 fn wish(key: &Ed25519KeyPair, version: &str) -> v1::UpgradeWish {
     let pem = public(key);
     let manifest = machine_node::testing::manifest(version, USR, IMAGE);
@@ -36,7 +36,8 @@ fn public(key: &Ed25519KeyPair) -> String {
     )
 }
 
-/// A machine of version 1.1.0 with room, and a root that it believes.
+/// Starts the API of a machine that runs version 1.1.0, has enough free space and trusts `key` as a
+/// root key.
 async fn machine(key: &Ed25519KeyPair) -> (Served, tempfile::TempDir) {
     let (served, folder) = (served().await, tempfile::tempdir().unwrap());
     let roots = folder.path().join("roots.pem");
@@ -93,7 +94,7 @@ async fn a_release_is_received_written_and_started_by_an_admin() {
     };
     let refused = client.upgrade(request("1.3.0")).await.unwrap_err();
     assert!(
-        refused.message().contains("1.2.0 is beside 1.1.0"),
+        refused.message().contains("runs 1.1.0, and its inactive slot holds 1.2.0"),
         "{refused}"
     );
     client.upgrade(request("1.2.0")).await.unwrap();
@@ -103,7 +104,7 @@ async fn a_release_is_received_written_and_started_by_an_admin() {
     assert!(matches!(verb, MachineVerb::Upgrade { version, .. } if version.to_string() == "1.2.0"));
     let answers = prepared(&mut client, parts()).await.unwrap();
     assert!(
-        answers[0].refused[0].contains("is being carried out"),
+        answers[0].refused[0].contains("is in progress: wait for it to finish"),
         "{answers:?}"
     );
 }
@@ -118,7 +119,7 @@ async fn what_speaks_against_a_release_is_told_and_nothing_is_kept() {
     let stranger = Ed25519KeyPair::from_seed_unchecked(&[8; 32]).unwrap();
     let parts = vec![Part::Wish(wish(&stranger, "1.2.0")), blob()];
     let refused = prepared(&mut client, parts).await.unwrap_err();
-    assert!(refused.message().contains("no root"), "{refused}");
+    assert!(refused.message().contains("not signed by a root key"), "{refused}");
     served.control.system.lock().unwrap().min_keys_serial = 2;
     let parts = vec![Part::Wish(wish(&key, "1.2.0")), blob()];
     let refused = prepared(&mut client, parts).await.unwrap_err();
@@ -135,8 +136,8 @@ async fn what_speaks_against_a_release_is_told_and_nothing_is_kept() {
         panic!("{answers:?}")
     };
     let logged = served.audit().last().unwrap().to_string();
-    assert!(logged.contains("outside its disk"), "{logged}");
-    for why in ["outside its disk", "runs here already", "MB are free"] {
+    assert!(logged.contains("boots its kernel from a hypervisor"), "{logged}");
+    for why in ["boots its kernel from a hypervisor", "already runs version", "MB are free"] {
         assert!(only.refused.iter().any(|one| one.contains(why)), "{only:?}");
     }
 
@@ -146,7 +147,7 @@ async fn what_speaks_against_a_release_is_told_and_nothing_is_kept() {
     }
     let parts = vec![Part::Wish(wish(&key, "1.2.0")), Part::Blob(USR.to_vec())];
     let refused = prepared(&mut client, parts).await.unwrap_err();
-    assert!(refused.message().contains("ended too early"), "{refused}");
+    assert!(refused.message().contains("upload ended early"), "{refused}");
     assert!(!folder.path().join("release/received.json").exists());
     assert!(served.control.done.lock().unwrap().is_empty());
 }
@@ -157,7 +158,7 @@ async fn a_config_says_whose_releases_count_too() {
     let (served, folder) = machine(&key).await;
     let mut client = client(&served, "machined:admin").await;
     let company = Ed25519KeyPair::from_seed_unchecked(&[8; 32]).unwrap();
-    // Texts without a last line break, as YAML's `|-` has them.
+    // The keys have no trailing newline, as with YAML's `|-` block style.
     let keys = [&key, &company].map(|key| public(key).trim_end().to_owned());
     let keys = serde_json::to_string(&keys).unwrap();
     let document = cluster().control_plane.replacen(
@@ -208,14 +209,15 @@ async fn a_rollback_is_refused_for_a_staged_version_a_refused_config_and_the_flo
     change(&|system| (system.other, system.last_staged) = (version("1.0.0"), version("1.0.0")));
     refused("only staged").await;
     change(&|system| (system.last_staged, system.floor) = (version("1.1.0"), system.running));
-    refused("older than 1.1.0").await;
+    refused("the minimum allowed version is 1.1.0").await;
     change(&|system| system.floor = Default::default());
     *served.control.config_problems.lock().unwrap() =
         vec!["machine.colour: unknown field".to_owned()];
     refused("machine.colour").await;
     served.control.config_problems.lock().unwrap().clear();
 
-    // Only an agent that keeps /opt in memory records no health endpoints.
+    // A trial record without health endpoints identifies an older agent, which keeps /opt in
+    // memory.
     for (healthy, warns) in [(None, true), (Some(Default::default()), false)] {
         change(&|system| {
             let kept = Outcome {

@@ -53,7 +53,7 @@ fn the_hash_is_of_the_key_that_the_api_server_is_vouched_for_by() {
         .certificate;
     let hash = machine_pki::inspect(authority).unwrap().spki_sha256;
     assert_eq!(ca_hashes(&bundle).unwrap(), [format!("sha256:{hash}")]);
-    // While an authority is replaced there are two.
+    // During a CA rotation, there are two CA certificates.
     let mut both = bundle.clone();
     let secrets = both.secrets.as_mut().unwrap();
     let etcds = secrets.etcd_ca.as_ref().unwrap().certificate.clone();
@@ -67,7 +67,7 @@ fn a_worker_has_no_tokens() {
     let worker = machine_config::read(cluster().worker.as_bytes()).unwrap();
     let refused = asked(&worker, request(), SystemTime::now()).unwrap_err();
     assert!(
-        refused.message().contains("ask a control plane"),
+        refused.message().contains("send the request to a control plane"),
         "{refused}"
     );
 }

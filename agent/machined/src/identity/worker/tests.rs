@@ -41,12 +41,12 @@ async fn a_worker_asks_with_what_it_was_enrolled_with_and_keeps_its_own_from_the
         std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&kept).unwrap().permissions());
     assert_eq!(mode & 0o7777, 0o600);
 
-    // The enrolled one expires; the kept one does not need it.
+    // The stored identity stays usable when the enrolment identity expires.
     let secrets = entry.bundle.secrets.as_ref().unwrap();
     let later = SystemTime::now() + YEAR - Duration::from_secs(60);
     assert_eq!(super::own(&entry, secrets, &kept, later).unwrap(), own);
     ask(&entry, &kept, at).await.unwrap();
-    assert_eq!(load(&kept).unwrap(), own, "asked for again without need");
+    assert_eq!(load(&kept).unwrap(), own, "a valid identity was renewed unnecessarily");
 }
 
 #[tokio::test]

@@ -86,7 +86,7 @@ fn keys_go_however_they_are_broken_into_lines() {
         !clean.contains("MIGH") && clean.ends_with("\"n\":1}"),
         "{clean}"
     );
-    // One that the log's end cuts off costs no more than a key's length.
+    // If the end of the log cuts off a key, at most one key's length is redacted.
     let cut = format!(
         "-----BEGIN PRIVATE KEY-----\nMIGHAgEA\n{}last",
         "é \n".repeat(5000)
