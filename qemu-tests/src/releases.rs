@@ -1,4 +1,4 @@
-//! Releases for machines to go over to, and machines that can.
+//! Test releases, and helpers that boot and upgrade a machine with them.
 
 use std::path::{Path, PathBuf};
 
@@ -6,28 +6,31 @@ use anyhow::{Context, ensure};
 
 use crate::{Image, Machine, Server, Spec, Workshop, lone_control_plane, machinectl};
 
-/// Longer than a machine takes whose firmware is emulated, too.
+/// The timeout of an upgrade, in seconds. It is also long enough for a machine with emulated
+/// firmware.
 pub const UPGRADED: u64 = 1800;
 
-/// One of those that releases.sh makes.
+/// Returns the path of a release file that `releases.sh` has built.
 pub fn release(name: &str) -> anyhow::Result<String> {
     let folder = std::env::var_os("MACHINED_RELEASES").context(
-        "MACHINED_RELEASES must name releases.sh's folder: run the stories by their recipes",
+        "MACHINED_RELEASES must name the output directory of releases.sh: run the tests with their `just` recipes",
     )?;
     let path = PathBuf::from(folder).join(format!("{name}.release"));
     ensure!(path.exists(), "{} is missing", path.display());
     Ok(path.display().to_string())
 }
 
-/// Has a machine go over to one of them.
+/// Upgrades a machine to the test release `version`, and checks that the machine is healthy
+/// afterwards.
 pub fn upgrade(home: &Path, node: &str, version: &str) -> anyhow::Result<()> {
     let release = release(version)?;
     let said = machinectl(home, &["upgrade", &release, "-n", node], UPGRADED)?;
-    ensure!(said.contains(&format!("on {version} and well")), "{said}");
+    ensure!(said.contains(&format!("healthy on version {version}")), "{said}");
     Ok(())
 }
 
-/// A machine of the image's version that starts by its own firmware, with its config; what `-n` wants, and the config.
+/// Boots a control plane through UEFI firmware, on the image's version, and applies its config.
+/// Returns the machine, its `-n` argument and the config's path.
 pub fn upgradable(
     image: &Image,
     shop: &Workshop,
@@ -45,6 +48,6 @@ pub fn upgradable(
     let (node, config) = (format!("cp1={}", machine.api), demo.join("cp1.yaml"));
     let path = config.display().to_string();
     machinectl(home, &["apply-config", "-n", &node, "-f", &path], 60)?;
-    machine.console("cp1 serves the machine API, generation 1", 300)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 300)?;
     Ok((machine, node, config))
 }

@@ -1,4 +1,4 @@
-//! Requests to the API of a booted cluster, from a pod on its worker.
+//! Continuous Kubernetes API requests to a booted cluster, from a pod on its worker.
 
 use std::time::Duration;
 
@@ -6,8 +6,12 @@ use anyhow::{Context, ensure};
 
 use crate::{Deadline, LocalCluster, apply};
 
-/// A pod that asks through its node's load balancer for what etcd has to be asked for, and pauses a second: emulated, a request
-/// is a second's work. It keeps count on the node, so the one that follows it after a drain goes on from there.
+/// A pod that sends requests through its node's load balancer. Each request needs a read from etcd.
+/// The pod pauses for a second between requests, because a request takes a second of CPU time under
+/// emulation.
+///
+/// The counters are stored on the node, so the pod that replaces it after a drain continues from
+/// the same counts.
 const ASKS: &str = r#"
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -64,40 +68,41 @@ spec:
       volumes: [{name: usr, hostPath: {path: /usr}}, {name: counts, hostPath: {path: /var/lib/asks, type: DirectoryOrCreate}}]
 "#;
 
-/// They go on for as long as the cluster is there, but while the worker itself is drained.
+/// A stream of API requests. It runs for as long as the cluster exists, except while the worker is
+/// drained.
 pub struct Requests<'a>(&'a LocalCluster<'a>);
 
 impl<'a> Requests<'a> {
-    /// Has the cluster start the pod.
+    /// Creates the client pod.
     pub fn begin(cluster: &'a LocalCluster<'a>) -> anyhow::Result<Self> {
         apply(cluster.home, &cluster.kubeconfig(), "asks.yaml", ASKS)?;
         Ok(Self(cluster))
     }
 
-    /// Does this, and meanwhile no request may be lost.
+    /// Runs `work`, and fails if any API request failed in the meantime or too few were sent.
     pub fn outlast<T>(&self, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let before = self.counts()?;
         let done = work()?;
         let after = self.counts()?;
-        let good = after.0.checked_sub(before.0).context("the count is lost")?;
-        let failed = after.1.checked_sub(before.1).context("the count is lost")?;
-        ensure!(good > 100, "only {good} requests");
+        let good = after.0.checked_sub(before.0).context("the request counter was reset")?;
+        let failed = after.1.checked_sub(before.1).context("the failure counter was reset")?;
+        ensure!(good > 100, "only {good} requests succeeded");
         ensure!(
             failed == 0,
-            "{failed} requests failed, and {good} did not: {}",
+            "{failed} requests failed and {good} succeeded: {}",
             self.failures()?
         );
-        eprintln!("{good} requests, none lost");
+        eprintln!("{good} requests succeeded, none failed");
         Ok(done)
     }
 
-    /// How many were answered, and how many were not.
+    /// Returns the numbers of successful and of failed requests.
     fn counts(&self) -> anyhow::Result<(u64, u64)> {
-        let deadline = Deadline::new(900, "the pod that asks to tell its count");
+        let deadline = Deadline::new(900, "the client pod to log its request counts");
         loop {
             let said = self.0.kubectl("cp1", &["logs", "asks-0", "--tail=1"]);
             if let Some(counts) = said.iter().find_map(|said| said.strip_prefix("asked ")) {
-                let (good, failed) = counts.trim().split_once(' ').context("one count")?;
+                let (good, failed) = counts.trim().split_once(' ').context("the log line has only one count")?;
                 return Ok((good.parse()?, failed.parse()?));
             }
             deadline.left().with_context(|| format!("{said:?}"))?;
@@ -105,7 +110,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Which were not, when, and what was said instead.
+    /// Returns the time and the response or error of each failed request.
     fn failures(&self) -> anyhow::Result<String> {
         let said = self.0.kubectl("cp1", &["logs", "asks-0"])?;
         let lines = said.lines().filter(|line| line.starts_with("failed at "));

@@ -1,4 +1,5 @@
-//! NoCloud seeds: the small media on which hypervisors hand over a first config.
+//! Builds NoCloud seeds: the small disks or ISOs on which hypervisors pass a machine its first
+//! config.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -15,7 +16,7 @@ fn run(program: &str, arguments: &[&OsStr]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As cloud-localds makes it.
+/// Creates a seed ISO with `config` as its user-data, in the same format as `cloud-localds`.
 pub fn seed_in_a_drive(medium: &Path, config: &Path) -> anyhow::Result<()> {
     let folder = medium.with_extension("files");
     std::fs::create_dir(&folder)?;
@@ -43,7 +44,7 @@ pub fn add_static_address(disk: &Path, address: &str) -> anyhow::Result<()> {
     )
 }
 
-/// With a label as only FAT has it.
+/// Creates a FAT seed disk. Its label is in upper case (`CIDATA`), which is specific to FAT.
 pub fn seed_on_a_disk(disk: &Path, user_data: &Path) -> anyhow::Result<()> {
     std::fs::File::create(disk)?.set_len(4 << 20)?;
     let label = ["-n".as_ref(), "CIDATA".as_ref(), disk.as_os_str()];

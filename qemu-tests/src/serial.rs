@@ -1,4 +1,4 @@
-//! A guest's serial console: kept in a file, and waited on line by line.
+//! Records a guest's serial console in a file, and lets tests wait for lines on it.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -9,11 +9,12 @@ use crate::deadline::Deadline;
 
 #[derive(Default)]
 struct Shared {
+    /// The lines read so far, and whether the console has closed.
     lines: Mutex<(Vec<String>, bool)>,
     news: Condvar,
 }
 
-/// The lines so far, and those to come.
+/// A serial console whose lines are collected by a background thread.
 #[derive(Clone, Default)]
 pub(crate) struct Serial(Arc<Shared>);
 
@@ -47,7 +48,7 @@ impl Serial {
         Ok(serial)
     }
 
-    /// How many lines there are by now.
+    /// Returns the number of lines read so far.
     pub(crate) fn length(&self) -> usize {
         self.0
             .lines
@@ -57,7 +58,7 @@ impl Serial {
             .len()
     }
 
-    /// The lines from one on.
+    /// Returns the lines from index `first` on.
     pub(crate) fn from(&self, first: usize) -> Vec<String> {
         self.0
             .lines
@@ -76,7 +77,7 @@ impl Serial {
                 return Ok(line.clone());
             }
             seen = lines.0.len();
-            anyhow::ensure!(!lines.1, "the machine went away before it printed {text:?}");
+            anyhow::ensure!(!lines.1, "the machine stopped before it printed {text:?}");
             let left = deadline.left()?;
             lines = self
                 .0

@@ -1,4 +1,5 @@
-//! A machine as a rack has it: its firmware finds a boot loader on an NVMe disk, and nothing in it is virtio.
+//! Emulates a physical server: UEFI firmware, a boot loader on an NVMe disk, and by default no
+//! virtio devices.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,16 +9,17 @@ use anyhow::{Context, ensure};
 /// The firmware, from Debian's `ovmf`.
 const FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
-/// The one that judges signatures.
+/// The firmware build that enforces Secure Boot.
 const STRICT: &str = "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd";
 
-/// Whose keys the firmware is told they are.
+/// The owner GUID of the keys that are enrolled in the firmware.
 const OWNER: &str = "a0baa8a3-041d-48a8-bc87-c36d121b5e3d";
 
-/// Such a machine, if it is one.
+/// The hardware options of a machine that boots through UEFI firmware.
 #[derive(Debug, Clone, Default)]
 pub struct Server {
-    /// A disk or a medium (`*.iso`) that is plugged in by USB, and that the firmware boots where its own disk starts nothing.
+    /// A disk image or installer image (`*.iso`) attached by USB. The firmware boots it if the
+    /// system disk is not bootable.
     pub stick: Option<PathBuf>,
     /// Whether an emulated server's clock counts instructions (`-icount`), as on machines without firmware. The server boots more
     /// slowly, but timeouts inside it do not expire on a busy host.
@@ -26,22 +28,24 @@ pub struct Server {
     pub without_tpm: bool,
     /// A second NVMe disk, whose serial number is `data`.
     pub data: Option<PathBuf>,
-    /// Whether its firmware asks the network what to start, where its own disk starts nothing: it is told the URL of `registry`.
+    /// Whether the firmware boots from the network if the system disk is not bootable. The boot
+    /// file's URL points to [`crate::Spec::registry`].
     pub net: bool,
-    /// Whether its disk has no sectors but those of 4096 bytes.
+    /// Whether the system disk has 4096-byte logical and physical sectors.
     pub large_sectors: bool,
-    /// Whether disk and network card are virtio after all, as Proxmox and libvirt give them.
+    /// Whether the disk and the NIC are virtio devices, as on Proxmox and libvirt.
     pub virtio: bool,
-    /// Its firmware starts only what is signed by a key of this certificate's.
+    /// Enables Secure Boot, with this certificate as the only trusted one.
     pub known: Option<PathBuf>,
 }
 
 impl Server {
-    /// Processor's board and firmware. What the firmware remembers is kept in a file beside the machine's disk.
+    /// Returns the QEMU arguments for the machine type and the firmware. The UEFI variables are
+    /// stored in a file next to the machine's disk.
     pub(crate) fn firmware(&self, disk: &Path) -> anyhow::Result<Vec<String>> {
         let variables = disk.with_extension("vars");
         if !variables.exists() {
-            std::fs::copy(VARIABLES, &variables).context("is Debian's ovmf installed?")?;
+            std::fs::copy(VARIABLES, &variables).context("cannot copy the UEFI variables: is Debian's ovmf package installed?")?;
             if let Some(known) = &self.known {
                 enrol(known, &variables)?;
             }
@@ -56,7 +60,7 @@ impl Server {
         };
         let mut words = vec!["-M".to_owned(), board.to_owned()];
         if self.known.is_some() {
-            // Only the firmware itself writes to what it remembers.
+            // Allow only the firmware itself to write the UEFI variables.
             let guard = ["-global", "driver=cfi.pflash01,property=secure,value=on"];
             words.extend(guard.map(str::to_owned));
         }
@@ -65,7 +69,8 @@ impl Server {
         Ok(words)
     }
 
-    /// Its devices; the network is `net`, the disk `disk`.
+    /// Returns the QEMU arguments for the devices. They refer to the netdev `net` and the drive
+    /// `disk`.
     pub(crate) fn devices(&self) -> Vec<String> {
         let disk = "nvme,drive=disk,serial=disk,bootindex=1";
         let large = format!("{disk},logical_block_size=4096,physical_block_size=4096");
@@ -82,7 +87,7 @@ impl Server {
         let words = devices.iter().flat_map(|device| ["-device", device]);
         let mut words: Vec<String> = words.map(str::to_owned).collect();
         if let Some(stick) = &self.stick {
-            // A medium is no disk of QEMU's own kind, and nobody writes to it.
+            // An ISO is a raw file, not qcow2, and must not be modified.
             let plain = if stick.extension().is_some_and(|kind| kind == "iso") {
                 ",format=raw,snapshot=on"
             } else {
@@ -102,7 +107,7 @@ impl Server {
     }
 }
 
-/// Has the firmware believe this certificate alone.
+/// Enrolls the certificate as the firmware's only Secure Boot key (PK, KEK and db).
 fn enrol(known: &Path, variables: &Path) -> anyhow::Result<()> {
     let mut command = Command::new("virt-fw-vars");
     command.args(["--loglevel", "warning", "--secure-boot"]);
@@ -110,12 +115,12 @@ fn enrol(known: &Path, variables: &Path) -> anyhow::Result<()> {
         command.args([place, OWNER]).arg(known);
     }
     let made = command.arg("--inplace").arg(variables).status();
-    let made = made.context("is virt-fw-vars there? `.ci/tool virt-firmware` brings it")?;
+    let made = made.context("cannot run virt-fw-vars: install it with `.ci/tool virt-firmware`")?;
     ensure!(made.success(), "virt-fw-vars: {made}");
     Ok(())
 }
 
-/// A new disk.
+/// Creates an empty 12 GB qcow2 disk.
 pub fn empty_disk(path: &Path) -> anyhow::Result<()> {
     let made = Command::new("qemu-img")
         .args(["create", "-q", "-f", "qcow2"])

@@ -1,5 +1,5 @@
-//! A root shell in the guest, for stories that cause faults: a unit that only
-//! the story's own machine is given, on a serial port that only it has.
+//! A root shell in the guest, for tests that inject faults. The shell's systemd unit and its serial
+//! port exist only on test machines.
 
 use std::io::{Cursor, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -10,10 +10,10 @@ use anyhow::{Context, ensure};
 use crate::deadline::Deadline;
 use crate::serial::Serial;
 
-/// What pulls the unit in.
+/// The kernel argument that starts the shell's unit.
 pub(crate) const KERNEL: &str = "systemd.wants=story-shell.service";
 
-// Without default dependencies: it serves also where the boot got stuck.
+// The unit has no default dependencies, so the shell also runs if the boot is stuck.
 const UNIT: &str = "[Unit]
 DefaultDependencies=no
 [Service]
@@ -37,10 +37,10 @@ pub(crate) fn arguments(socket: &Path) -> Vec<String> {
         .to_vec()
 }
 
-/// What a shell says that has nobody to talk to but a serial port.
+/// The warning that the shell prints when it starts without a controlling terminal.
 const BEGINS: &str = "job control turned off";
 
-/// The near end.
+/// The host's connection to the shell.
 pub(crate) struct Shell {
     stream: UnixStream,
     serial: Serial,
@@ -72,9 +72,10 @@ impl Shell {
         })
     }
 
-    /// Waits for the shell of the machine's next start, where that restarts by itself, from those that were there before on.
+    /// Waits until the shell has started more than `before` times, which means that the machine has
+    /// rebooted.
     pub(crate) fn anew(&self, before: usize, seconds: u64) -> anyhow::Result<()> {
-        let deadline = Deadline::new(seconds, "the machine's next start");
+        let deadline = Deadline::new(seconds, "the machine's next boot");
         while self.starts() <= before {
             deadline.left()?;
             std::thread::sleep(std::time::Duration::from_millis(200));
@@ -82,24 +83,25 @@ impl Shell {
         Ok(())
     }
 
-    /// How many there were.
+    /// Returns how many times the shell has started.
     pub(crate) fn starts(&self) -> usize {
         let said = self.serial.from(0);
         said.iter().filter(|line| line.contains(BEGINS)).count()
     }
 
-    /// The mark at the end is written so that the terminal's echo is not taken for it.
+    /// Runs a command and returns its output. The end marker is typed with quotes inside it, so
+    /// that the terminal's echo of the command does not match it.
     pub(crate) fn run(&mut self, command: &str, seconds: u64) -> anyhow::Result<String> {
         self.count += 1;
         let (count, first) = (self.count, self.serial.length());
-        let deadline = Deadline::new(seconds, format!("in the machine: {command}"));
-        // What is typed before it is there is lost. It says this as it starts.
+        let deadline = Deadline::new(seconds, format!("a command in the guest: {command}"));
+        // Input is lost if it is sent before the shell has started.
         self.serial.wait(BEGINS, &deadline)?;
         writeln!(self.stream, "{command}; echo EN\"\"D-{count}-$?.")?;
         let end = self.serial.wait(&format!("END-{count}-"), &deadline)?;
         let said = self.serial.from(first).join("\n");
         eprintln!("# {command}\n{said}");
-        ensure!(end.contains("-0."), "in the machine: {command}: {said}");
+        ensure!(end.contains("-0."), "command failed in the guest: {command}: {said}");
         Ok(said)
     }
 }

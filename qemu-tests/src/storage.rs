@@ -1,4 +1,5 @@
-//! Storage outside a cluster: an NFS server and an iSCSI target, in a network of their own that machines reach through QEMU.
+//! Storage servers outside the cluster: an NFS server and an iSCSI target. They run in their own
+//! network namespace, which machines reach through QEMU.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -6,23 +7,24 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-/// Debian's servers, with their data in a story's folder. They end with the story.
+/// Debian's NFS and iSCSI servers, with their data in the test's directory. Dropping this value
+/// stops them.
 pub struct Storage {
     child: Child,
-    /// What is at `10.0.2.101:/export`, of NFS 4.
+    /// The directory that is exported over NFSv4 as `10.0.2.101:/export`.
     pub export: PathBuf,
 }
 
-/// Where a machine finds it.
+/// The address at which machines reach the servers.
 const ADDRESS: &str = "10.0.2.101";
 
 impl Storage {
-    /// Starts both and waits until they answer.
+    /// Starts both servers and waits until they respond.
     pub fn start(home: &Path) -> anyhow::Result<Self> {
         let folder = home.join("storage");
         std::fs::create_dir_all(&folder)?;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/storage.sh");
-        // Numbers of processes of their own: all of them end with the first.
+        // In their own PID namespace, all processes are killed when the first process exits.
         let mut child = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--fork", "--kill-child", "sh"])
             .args([&script, &folder])
@@ -39,13 +41,14 @@ impl Storage {
         let first = BufReader::new(said).lines().next().transpose()?;
         ensure!(
             first.is_some(),
-            "the storage did not start: see {}",
+            "the storage servers did not start: see {}",
             folder.display()
         );
         Ok(storage)
     }
 
-    /// What has QEMU's network lead there: a program for each connection.
+    /// Returns the QEMU options that forward the NFS and iSCSI ports to the servers, with one
+    /// process per connection.
     pub(crate) fn forward(space: u32) -> String {
         let ports = [2049, 3260].map(|port| {
             let program = format!("nsenter --net=/proc/{space}/ns/net busybox nc {ADDRESS} {port}");
@@ -54,7 +57,8 @@ impl Storage {
         ports.concat()
     }
 
-    /// Whose network it is in, for [`crate::Spec::storage`].
+    /// Returns the PID that identifies the servers' network namespace, for
+    /// [`crate::Spec::storage`].
     pub fn space(&self) -> u32 {
         self.child.id()
     }

@@ -1,5 +1,5 @@
-//! Machines: a copy-on-write disk over the image, user networking that reaches
-//! nothing but this host's loopback, and an end that is a power cut.
+//! QEMU test machines. Each has a copy-on-write disk on top of the image, and user networking that
+//! reaches only this host's loopback. Dropping a machine cuts its power.
 
 use std::io::{Cursor, Read};
 use std::net::TcpListener;
@@ -16,17 +16,17 @@ use crate::server::Server;
 use crate::shell::Shell;
 use crate::tpm::Tpm;
 
-/// An image as `just image` makes it.
+/// An OS image built by `just image`.
 #[derive(Debug, Clone)]
 pub struct Image {
     directory: PathBuf,
 }
 
 impl Image {
-    /// From the variable that the recipes set.
+    /// Opens the image in `MACHINED_IMAGE`, which the `just` recipes set.
     pub fn from_env() -> anyhow::Result<Self> {
         let directory = std::env::var_os("MACHINED_IMAGE").context(
-            "MACHINED_IMAGE must name an image's folder: run booted tests with `just e2e SUITE`",
+            "MACHINED_IMAGE must name an image directory: run booted tests with `just e2e SUITE`",
         )?;
         Self::open(Path::new(&directory))
     }
@@ -46,7 +46,7 @@ impl Image {
         Ok(image)
     }
 
-    /// Where it is.
+    /// Returns the image's directory.
     pub fn folder(&self) -> &Path {
         &self.directory
     }
@@ -55,7 +55,7 @@ impl Image {
         self.directory.join(name)
     }
 
-    /// A disk that has it, as it is before its first start.
+    /// Creates a copy-on-write disk that contains the image, in its state before the first boot.
     pub fn disk(&self, path: &Path) -> anyhow::Result<()> {
         let base = std::fs::canonicalize(self.file("disk.raw"))?;
         let made = Command::new("qemu-img")
@@ -69,14 +69,14 @@ impl Image {
     }
 }
 
-/// A story's folder. Kept, and named, when the story fails.
+/// A test's working directory. If the test fails, the directory is kept and its path is printed.
 pub struct Workshop {
     path: PathBuf,
     done: bool,
 }
 
 impl Workshop {
-    /// An empty folder for the story of this name.
+    /// Creates an empty directory for the test with this name.
     pub fn new(story: &str) -> anyhow::Result<Self> {
         let above = std::env::var_os("STORY_LOGS").map_or_else(std::env::temp_dir, PathBuf::from);
         let path = above.join(format!("story-{story}"));
@@ -87,12 +87,12 @@ impl Workshop {
         Ok(Self { path, done: false })
     }
 
-    /// The folder.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The story held: its folder goes.
+    /// Marks the test as passed, which deletes the directory.
     pub fn done(mut self) {
         self.done = true;
     }
@@ -104,50 +104,52 @@ impl Drop for Workshop {
             let _ = std::fs::remove_dir_all(&self.path);
         } else {
             eprintln!(
-                "serial logs and files of this story are kept in {}",
+                "serial logs and files of this test are kept in {}",
                 self.path.display()
             );
         }
     }
 }
 
-/// What a machine is given before it boots.
+/// The hardware and boot settings of a machine.
 #[derive(Debug, Clone, Default)]
 pub struct Spec {
-    /// Names its files.
+    /// The prefix of the machine's file names in the test's directory.
     pub name: String,
-    /// systemd credentials, by SMBIOS.
+    /// systemd credentials, passed through SMBIOS.
     pub credentials: Vec<(String, Vec<u8>)>,
-    /// Further kernel arguments.
+    /// Additional kernel arguments.
     pub append: String,
-    /// A second card, to a network that only machines with the same one share.
+    /// Adds a second NIC on a network that is shared only by machines with the same [`Lan`].
     pub lan: Option<Lan>,
-    /// A further disk, read-only: `/dev/disk/by-id/virtio-extra`.
+    /// An additional read-only disk, at `/dev/disk/by-id/virtio-extra`.
     pub extra_disk: Option<PathBuf>,
-    /// A medium in a CD drive.
+    /// An ISO in a CD drive.
     pub cdrom: Option<PathBuf>,
-    /// One that is written to, whose serial number is `data`.
+    /// An additional writable disk, whose serial number is `data`.
     pub data_disk: Option<PathBuf>,
-    /// What the hardware clock says at power on, such as "2025-01-31T12:00:00".
+    /// The hardware clock's time at power-on, such as "2025-01-31T12:00:00".
     pub clock: Option<String>,
     /// A port of this host's loopback, which the machine reaches as [`REGISTRY`].
     pub registry: Option<u16>,
-    /// Whose [`crate::Storage`] it reaches.
+    /// The PID of the [`crate::Storage`] servers that the machine can reach.
     pub storage: Option<u32>,
-    /// A machine that boots by its own firmware, from hardware that is not virtio.
+    /// Boots the machine through UEFI firmware with this server hardware, instead of loading the
+    /// kernel directly.
     pub server: Option<Server>,
-    /// Whether it restarts by itself, at the same ports; others end, for their story to boot them again.
+    /// Whether the machine reboots within the same QEMU process and keeps its ports. Otherwise QEMU
+    /// exits on a reboot, and the test has to boot the machine again.
     pub restarts: bool,
-    /// Whether a root shell listens on a second serial port, to cause faults.
+    /// Whether a root shell listens on a second serial port, for injecting faults.
     pub shell: bool,
-    /// Whether it has a guest agent's port, and can be handled by a [`crate::Hypervisor`].
+    /// Whether the machine has a guest agent port, so that a [`crate::Hypervisor`] can control it.
     pub hypervisor: bool,
 }
 
-/// Where a machine finds the registry that it was given.
+/// The URL at which a machine reaches the host port in [`Spec::registry`].
 pub const REGISTRY: &str = "http://10.0.2.100:5000";
 
-/// A virtual machine's devices; the network is `net`, the disk `disk`.
+/// The devices of a machine without firmware. They refer to the netdev `net` and the drive `disk`.
 const VIRTIO: [&str; 6] = [
     "-device",
     "virtio-blk-pci,drive=disk",
@@ -165,7 +167,7 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// A network that nobody else is on.
+    /// Creates a new, isolated network.
     pub fn new() -> anyhow::Result<Self> {
         let free = std::net::UdpSocket::bind("127.0.0.1:0")?;
         Ok(Self {
@@ -174,7 +176,8 @@ impl Lan {
         })
     }
 
-    /// The same by a card that another one may stand in for: the kernel shows it twice, with one hardware address.
+    /// Like [`Lan::new`], but with a virtio failover NIC. The kernel shows such a NIC as two
+    /// interfaces with the same MAC address.
     pub fn with_standby() -> anyhow::Result<Self> {
         Ok(Self {
             standby: true,
@@ -189,7 +192,7 @@ impl Spec {
         shop.path().join(format!("{}.{extension}", self.name))
     }
 
-    /// The hardware address of the second card.
+    /// Returns the MAC address of the second NIC.
     pub fn mac(&self) -> String {
         let sum = self
             .name
@@ -198,7 +201,7 @@ impl Spec {
         format!("52:54:00:6c:61:{sum:02x}")
     }
 
-    // The machine id: the same after each boot of the same machine.
+    // The machine ID is derived from the name, so it is the same on every boot.
     fn uuid(&self) -> String {
         let mut bytes = [0x5a_u8; 16];
         for (place, byte) in bytes.iter_mut().zip(self.name.bytes()) {
@@ -224,7 +227,7 @@ pub(crate) struct Resume {
     pub(crate) console: Vec<u8>,
 }
 
-/// A machine that runs.
+/// A running QEMU machine.
 pub struct Machine {
     child: Child,
     serial: Serial,
@@ -237,8 +240,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Boots a machine in a story's folder; its disk is made if it is not there
-    /// yet, so the same spec again is the same machine after a power cut.
+    /// Boots a machine in the test's directory. Its disk is created only if it does not exist, so
+    /// booting the same spec again starts the same machine, as after a power cut.
     pub fn boot(image: &Image, shop: &Workshop, spec: &Spec) -> anyhow::Result<Self> {
         Self::launch(image, shop, spec, None)
     }
@@ -255,7 +258,7 @@ impl Machine {
             image.disk(&disk)?;
         }
         let (api, kube) = (free_port()?, free_port()?);
-        // A machine never outlives who booted it, however that one ends.
+        // QEMU is killed when the test exits, however it exits.
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
@@ -288,7 +291,7 @@ impl Machine {
                     .arg(format!("type=11,path={}", file.display()));
             }
             None => {
-                // What the guests do not use is not probed for.
+                // Disable unused devices, so that the guest does not probe them.
                 command.args(["-M", "q35,sata=off,smbus=off,i8042=off,vmport=off"]);
                 command.arg("-kernel").arg(image.file("vmlinuz"));
                 command.arg("-initrd").arg(image.file("initrd"));
@@ -326,7 +329,8 @@ impl Machine {
             "user,id=net,restrict=on,hostfwd=tcp:127.0.0.1:{api}-:50000,hostfwd=tcp:127.0.0.1:{kube}-:6443"
         );
         if let Some(port) = spec.registry {
-            // A program for each connection: a port given to QEMU itself would have but one.
+            // Run one process per connection: if QEMU forwarded the port itself, it would carry
+            // only one connection.
             forward += &format!(",guestfwd=tcp:10.0.2.100:5000-cmd:busybox nc 127.0.0.1 {port}");
         }
         if let Some(space) = spec.storage {
@@ -364,7 +368,7 @@ impl Machine {
             command.args(["-rtc", &format!("base={clock}")]);
         }
         let mut credentials = spec.credentials.clone();
-        // A clock that is wrong on purpose stays so.
+        // Do not correct a clock that the test has set wrong on purpose.
         credentials.extend(crate::emulation::clock().filter(|_| spec.clock.is_none()));
         let socket = spec.file(shop, "shell");
         if spec.shell {
@@ -412,23 +416,24 @@ impl Machine {
         )
     }
 
-    /// Runs a command as root in the machine, by its shell, and returns what it printed.
+    /// Runs a command as root through the machine's shell, and returns its output.
     pub fn sh(&mut self, command: &str, seconds: u64) -> anyhow::Result<String> {
-        let shell = self.shell.as_mut().context("a machine without a shell")?;
+        let shell = self.shell.as_mut().context("the machine was booted without a shell")?;
         shell.run(command, seconds)
     }
 
-    /// Does what makes it restart by itself, and waits until it has.
+    /// Runs a command that causes a reboot, and waits until the machine has booted again.
     pub fn restarts_by(&mut self, command: &str, seconds: u64) -> anyhow::Result<()> {
-        let shell = self.shell.as_mut().context("a machine without a shell")?;
+        let shell = self.shell.as_mut().context("the machine was booted without a shell")?;
         let before = shell.starts();
         shell.run(&format!("(({command}) >/dev/null 2>&1 &)"), 60)?;
         shell.anew(before, seconds)
     }
 
-    /// Waits until it has turned itself off.
+    /// Waits until QEMU exits: the machine has powered off, or has rebooted without
+    /// [`Spec::restarts`].
     pub fn ended(&mut self, seconds: u64) -> anyhow::Result<()> {
-        let deadline = Deadline::new(seconds, "the machine to turn itself off");
+        let deadline = Deadline::new(seconds, "the machine to power off");
         while self.child.try_wait()?.is_none() {
             deadline.left()?;
             std::thread::sleep(Duration::from_millis(200));
@@ -436,7 +441,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Takes the power away, at once.
+    /// Simulates a power cut by killing QEMU.
     pub fn cut_power(mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -450,7 +455,8 @@ impl Drop for Machine {
     }
 }
 
-/// Free at this moment; whoever else takes it before QEMU does makes QEMU say so.
+/// Returns a port that is free right now. If another process takes it before QEMU does, QEMU
+/// reports an error.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }

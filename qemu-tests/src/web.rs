@@ -1,11 +1,11 @@
-//! A file that firmware fetches by HTTP, from this host's loopback.
+//! An HTTP server on this host's loopback that serves one file, for network boots.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
-/// Serves it by any name, for as long as the process lives. Returns the port.
+/// Serves the file at every URL path until the process exits. Returns the port.
 pub fn serve(file: &Path) -> anyhow::Result<u16> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let port = listener.local_addr()?.port();
@@ -23,11 +23,11 @@ pub fn serve(file: &Path) -> anyhow::Result<u16> {
     Ok(port)
 }
 
-/// One question after the other, until the client has had enough.
+/// Handles the requests on one connection until the client closes it.
 fn answer(mut stream: &TcpStream, path: &PathBuf) -> anyhow::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     while let Some(first) = lines.next().transpose()? {
-        // Its fields say nothing that matters here.
+        // Skip the request headers.
         while lines
             .next()
             .transpose()?

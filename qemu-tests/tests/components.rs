@@ -1,11 +1,12 @@
-//! What images are made of, as it was built: an official release's archive is the other way to have it.
+//! Tests that the image build can take the Kubernetes binaries from an official release archive
+//! instead of building them from source.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-/// An archive laid out as upstream's, of the programs that the recipe built.
+/// Creates an archive with upstream's layout from the binaries that the recipe built.
 fn archive(built: &Path, work: &Path) -> anyhow::Result<()> {
     let folder = work.join("kubernetes/server/bin");
     std::fs::create_dir_all(&folder)?;
@@ -19,7 +20,7 @@ fn archive(built: &Path, work: &Path) -> anyhow::Result<()> {
         "kubectl",
         "kubeadm",
     ] {
-        // One file of many names, which the archive keeps once.
+        // Hard links, so that the archive stores the file only once.
         let first = folder.join("kubelet");
         match name {
             "kubelet" => std::fs::copy(&program, &first).map(|_| ())?,
@@ -35,7 +36,7 @@ fn archive(built: &Path, work: &Path) -> anyhow::Result<()> {
 
 #[test]
 fn a_release_archive_is_taken_for_what_is_built() -> anyhow::Result<()> {
-    let built = std::env::var_os("KUBERNETES_BINARIES").context("run the recipe")?;
+    let built = std::env::var_os("KUBERNETES_BINARIES").context("KUBERNETES_BINARIES is not set: run this test with its `just` recipe")?;
     let work = tempfile::tempdir()?;
     archive(Path::new(&built), work.path())?;
     let file = work.path().join("server.tar.gz");

@@ -1,4 +1,5 @@
-//! Kubernetes' whole conformance suite, or what of it has not passed on this image yet.
+//! Runs the full Kubernetes conformance suite, except for tests that have already passed on this
+//! image.
 
 use std::panic::resume_unwind;
 use std::path::Path;
@@ -13,17 +14,19 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 fn kubernetes_conformance_tests_pass() -> anyhow::Result<()> {
     let (image, suite) = (Image::from_env()?, Suite::built()?);
     let kept = std::env::var_os("CONFORMANCE_RESULTS").context("run `just conformance`")?;
-    // An image's folder is named by all that went into it.
+    // The name of an image's directory is derived from all of the image's inputs.
     let folder = image.folder().canonicalize()?;
-    let name = folder.file_name().context("an image without a name")?;
+    let name = folder.file_name().context("the image directory has no name")?;
     let results = Results::at(&Path::new(&kept).join(name))?;
 
     let focus = std::env::var("FOCUS").unwrap_or_default();
     let mut tests = suite.named(focus.split('|'))?;
     let wanted = tests.len();
     tests.retain(|test| !results.has_passed(test));
-    eprintln!("{} of {wanted} tests are left to pass", tests.len());
-    // An emulated API server is what all tests would wait for, and its five minutes to a compaction are half an hour.
+    eprintln!("{} of {wanted} tests have not passed yet", tests.len());
+    // Under emulation, run the tests that need no pods in network namespaces. An emulated API
+    // server would be the bottleneck for all tests, and its five-minute compaction interval takes
+    // half an hour.
     let without_pods = suite.without_pods()?;
     let (api, rest): (Vec<_>, Vec<_>) = tests
         .into_iter()

@@ -1,4 +1,5 @@
-//! Each file that people download starts where its name says, and leads to a Ready node.
+//! Tests that each downloadable image format boots on the kind of machine it is meant for, and
+//! results in a Ready node.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,7 @@ use qemu_tests::{
 
 const NAME: &str = concat!("machined-", env!("CARGO_PKG_VERSION"));
 
-/// A file of the folder that `just dist` has filled.
+/// Returns the path of a file that `just dist` has built.
 fn downloaded(name: &str) -> anyhow::Result<String> {
     let folder = std::env::var("MACHINED_DIST").context("run `just e2e dist`")?;
     Ok(format!("{folder}/{name}"))
@@ -26,7 +27,8 @@ fn program(name: &str, words: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A control plane that starts by its own firmware, and knows nothing but what is on its media.
+/// A control plane that boots through UEFI firmware, and gets its config only from its disks or
+/// installer image.
 struct Story {
     image: Image,
     shop: Workshop,
@@ -55,7 +57,7 @@ impl Story {
         word(&self.shop.path().join(name))
     }
 
-    /// Gives the machine a disk with this one's content; the file stays as it is.
+    /// Creates the machine's disk as an overlay on `disk`, which is not modified.
     fn over(&self, disk: &str, format: &str) -> anyhow::Result<()> {
         let own = self.file("cp1.qcow2");
         program(
@@ -64,7 +66,7 @@ impl Story {
         )
     }
 
-    /// From such a disk, with the config on a seed in a drive.
+    /// Boots from an overlay on `disk`, with the config on a seed ISO.
     fn seeded(&mut self, disk: &str, format: &str, virtio: bool) -> anyhow::Result<Machine> {
         self.over(disk, format)?;
         let seed = self.shop.path().join("seed.iso");
@@ -73,7 +75,8 @@ impl Story {
         self.boot(virtio)
     }
 
-    /// From a medium with the config on it, onto an empty disk, and then from that.
+    /// Installs to an empty disk from an installer image that contains the config, then boots from
+    /// that disk.
     fn installed(&mut self, medium: &str) -> anyhow::Result<Machine> {
         let (own, net) = (self.file(medium), medium.ends_with(".efi"));
         let [secrets, config] =
@@ -103,7 +106,8 @@ impl Story {
             ..self.spec.clone()
         };
         let mut machine = Machine::boot(&self.image, &self.shop, &spec)?;
-        // iPXE's arguments take the place of the file's, which name the serial port: the next start tells.
+        // iPXE's kernel arguments replace the EFI file's own, which select the serial console.
+        // After a network boot, only the next boot shows that the install worked.
         if !net {
             machine.console("cp1 is installed on ", 900)?;
         }
@@ -119,11 +123,11 @@ impl Story {
             ..Server::default()
         });
         let machine = Machine::boot(&self.image, &self.shop, &self.spec)?;
-        machine.console("cp1 serves the machine API, generation 1", 900)?;
+        machine.console("cp1 is serving the machine API with config generation 1", 900)?;
         Ok(machine)
     }
 
-    /// Makes it a cluster. Returns a kubeconfig.
+    /// Bootstraps the cluster and waits until the node is Ready. Returns a kubeconfig.
     fn ready(&self, machine: &Machine) -> anyhow::Result<PathBuf> {
         let (home, node) = (self.shop.path(), format!("cp1={}", machine.api));
         machinectl(home, &["bootstrap", "-n", &node], 60)?;
@@ -149,7 +153,7 @@ fn qcow2_starts_and_its_backup_does_after_the_button_was_pressed() -> anyhow::Re
     kubectl(&kubeconfig, &["create", "configmap", "before"], 60)?;
     ensure!(
         hypervisor.back_up(&copy)? == (2, 2),
-        "state and etcd's data"
+        "the backup must freeze and thaw the state and etcd file systems"
     );
     kubectl(&kubeconfig, &["create", "configmap", "after"], 60)?;
     hypervisor.press_button()?;
@@ -173,7 +177,8 @@ fn qcow2_starts_and_its_backup_does_after_the_button_was_pressed() -> anyhow::Re
     Ok(())
 }
 
-/// As docs/operations/servers.md has it, onto a file: $1 is the release's disk, $2 the server's, $3 the seed.
+/// The steps from docs/operations/servers.md, applied to a file. $1 is the released disk image, $2
+/// the server's disk and $3 the seed.
 const RESCUE: &str = r#"
 truncate -s 20G "$2"
 zstd -dc "$1" | dd of="$2" bs=4M iflag=fullblock conv=notrunc,sparse

@@ -1,5 +1,5 @@
-//! A machine without a trust anchor: the code on its console, bound to the
-//! connection, is the only way in.
+//! Tests enrollment of a machine without a trust anchor. The only way in is the code on its
+//! console, which is bound to the connection.
 
 use anyhow::{Context, ensure};
 use qemu_tests::{Image, Machine, Spec, Workshop, gen_config, machinectl, machinectl_fails};
@@ -24,7 +24,7 @@ fn only_the_code_on_the_console_enrols() -> anyhow::Result<()> {
     let code = line
         .rsplit("enrolment code ")
         .next()
-        .context("no code")?
+        .context("the console line has no code")?
         .trim()
         .to_owned();
     let node = format!("cp1={}", machine.api);
@@ -39,20 +39,20 @@ fn only_the_code_on_the_console_enrols() -> anyhow::Result<()> {
             .collect::<Vec<_>>()
             .join(" ")
     };
-    // A well-formed code of another machine.
+    // A well-formed code that belongs to another machine.
     let wrong = machine_pki::code::EnrolmentCode::generate()?.to_string();
     let wrong = apply(&wrong);
     let refused = machinectl_fails(home, &wrong.each_ref().map(String::as_str), 60)
         .with_context(|| run(&wrong))?;
     ensure!(
         refused.stderr.contains("code"),
-        "unclear: {}",
+        "the error does not mention the code: {}",
         refused.stderr
     );
     let right = apply(&code);
     machinectl(home, &right.each_ref().map(String::as_str), 60)?;
-    machine.console("cp1 serves the machine API, generation 1", 60)?;
-    // It works once.
+    machine.console("cp1 is serving the machine API with config generation 1", 60)?;
+    // The code works only once.
     machinectl_fails(home, &right.each_ref().map(String::as_str), 60)?;
     let status = machinectl(home, &["status", "-n", &node], 60)?;
     ensure!(status.contains("controlplane"), "{status}");

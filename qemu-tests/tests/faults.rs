@@ -1,6 +1,5 @@
-//! What breaks on real machines: each fault is really caused, is named on the
-//! console and in status, costs nothing that was accepted, and is over when its
-//! cause is.
+//! Injects faults that occur on real machines. Each fault must be reported on the console and in
+//! the status, must lose no accepted config, and must clear when its cause is removed.
 
 use std::path::Path;
 
@@ -10,7 +9,7 @@ use qemu_tests::{
     restore_unconfigured, run,
 };
 
-// Holds the machine API's port before the agent can; stopped by the story.
+// Binds the machine API's port before the agent can. The test stops this unit later.
 const HOLDER: &str = "[Unit]
 Before=machined.service
 [Service]
@@ -41,7 +40,7 @@ fn faults_are_named_lose_nothing_and_end_with_their_cause() -> anyhow::Result<()
     let node = format!("cp1={}", machine.api);
     a_port_in_use(&mut machine)?;
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
-    machine.console("cp1 serves the machine API, generation 1", 60)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 60)?;
     a_full_disk(home, &mut machine, &node, &config)?;
     a_bus_that_goes_away(home, &mut machine, &node)?;
 
@@ -66,7 +65,7 @@ fn faults_are_named_lose_nothing_and_end_with_their_cause() -> anyhow::Result<()
     let mut machine = Machine::boot(&image, &shop, &ahead)?;
     let node = format!("cp1={}", machine.api);
     machine.console(
-        "machined: state-unreadable ledger: this machine had a config",
+        "machined: state-unreadable ledger: this machine was configured",
         180,
     )?;
     machine.console("machined: maintenance", 60)?;
@@ -92,7 +91,7 @@ fn a_state_partition_that_cannot_be_mounted_is_said_and_tried_again() -> anyhow:
     let mut machine = Machine::boot(&image, &shop, &spec)?;
     machine.console("machined: state-unreadable /var: the partition cannot", 120)?;
     machine.sh("mkfs.ext4 -q -F /dev/disk/by-partlabel/state", 120)?;
-    machine.console("machined: state-unreadable /var is over", 120)?;
+    machine.console("machined: state-unreadable /var is resolved", 120)?;
     machine.console("machined: maintenance", 60)?;
     machine.sh("systemctl is-active systemd-networkd.service", 30)?;
     shop.done();
@@ -131,8 +130,9 @@ fn prepared(home: &Path) -> anyhow::Result<(Vec<u8>, String)> {
     Ok((std::fs::read(bundle)?, at("demo/cp1.yaml")))
 }
 
-// By the clock in maintenance nobody's certificate is valid any more; a month's is, and
-// then only the sender's own clock tells.
+// The machine is in maintenance mode, and its clock is so far ahead that every client certificate
+// has expired. When the clock is only a month ahead, the certificate is valid, and only a
+// comparison with the client's clock reveals the error.
 fn a_clock_that_is_ahead(
     home: &Path,
     machine: &mut Machine,
@@ -142,23 +142,23 @@ fn a_clock_that_is_ahead(
     let apply = ["apply-config", "-n", node, "-f", config];
     let refused = machinectl_fails(home, &apply, 60)?;
     ensure!(refused.stderr.contains("clock"), "{}", refused.stderr);
-    machine.console("machined: clock-wrong client certificate: it says ", 30)?;
+    machine.console("machined: clock-wrong client certificate: the system clock reads ", 30)?;
     machine.sh(&format!("date -u -s {}", clock("1 month")?), 30)?;
     machinectl(home, &apply, 60)?;
-    machine.console("machined: clock-wrong client certificate is over", 30)?;
+    machine.console("machined: clock-wrong client certificate is resolved", 30)?;
     machine.console("config accepted as generation 5", 30)?;
-    machine.console("machined: clock-wrong clock: it says ", 120)?;
+    machine.console("machined: clock-wrong clock: the system clock reads ", 120)?;
     machine.sh(&format!("date -u -s {}", clock("now")?), 30)?;
-    machine.console("machined: clock-wrong clock is over", 60)?;
-    // Its own certificate began in what is the future now: it makes another.
-    let deadline = Deadline::new(90, "a certificate of the present");
+    machine.console("machined: clock-wrong clock is resolved", 60)?;
+    // The machine's own certificate is now not yet valid, so the agent issues a new one.
+    let deadline = Deadline::new(90, "the machine to have a currently valid certificate");
     while machinectl(home, &["status", "-n", node], 60).is_err() {
         deadline.left()?;
     }
     Ok(())
 }
 
-/// What a clock says that is that far off, in date's words.
+/// Returns the time at an offset from now. The offset has the syntax of `date -d`.
 fn clock(off: &str) -> anyhow::Result<String> {
     let ask = ["-u", "-d", off, "+%Y-%m-%dT%H:%M:%S"];
     Ok(run(Path::new("date"), &ask, &[], 10)?
@@ -167,17 +167,18 @@ fn clock(off: &str) -> anyhow::Result<String> {
         .to_owned())
 }
 
-/// The config with some text after the line `machine:`.
+/// Writes a copy of the config with `text` inserted after the line `machine:`, and returns its
+/// path.
 fn changed(home: &Path, name: &str, config: &str, text: &str) -> anyhow::Result<String> {
     let before = std::fs::read_to_string(config)?;
     let after = before.replacen("machine:\n", &format!("machine:\n{text}"), 1);
-    ensure!(after != before, "the config has changed its shape");
+    ensure!(after != before, "the generated config has no `machine:` line");
     let path = home.join(name);
     put(&path, &after)?;
     Ok(path.display().to_string())
 }
 
-/// Asks for the status until it has these words.
+/// Polls `machinectl status` until its output contains all of the expected strings.
 fn status_has(home: &Path, node: &str, words: &[&str]) -> anyhow::Result<String> {
     let deadline = Deadline::new(120, format!("status with {words:?}"));
     loop {
@@ -192,9 +193,9 @@ fn status_has(home: &Path, node: &str, words: &[&str]) -> anyhow::Result<String>
 fn a_port_in_use(machine: &mut Machine) -> anyhow::Result<()> {
     machine.console("machined: port-in-use port 50000: ", 180)?;
     machine.sh("systemctl stop holder.service", 30)?;
-    machine.console("machined: port-in-use port 50000 is over", 30)?;
+    machine.console("machined: port-in-use port 50000 is resolved", 30)?;
     machine.console("machined: maintenance", 30)?;
-    // One process all the while: no loop of restarts.
+    // The agent must have waited for the port without restarting.
     machine.sh(
         "[ $(systemctl show -P NRestarts machined.service) = 0 ]",
         30,
@@ -202,12 +203,13 @@ fn a_port_in_use(machine: &mut Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// No duration: containerd ends over it.
+/// An invalid duration, which makes containerd exit.
 const NO_RUNTIME: &str = "  containerd:
     extraConfig: {plugins: {io.containerd.cri.v1.runtime: {drain_exec_sync_io_timeout: soon}}}
 ";
 
-/// Servers that nobody is, a card that is not there, and what only the program itself refuses at its start.
+/// Unreachable servers, a NIC that does not exist, and a value that only the kubelet itself rejects
+/// when it starts.
 const COSTLY: &str = "  network:
     interfaces: [{driver: virtio_net, dhcp: true}, {name: nosuch0, addresses: [198.51.100.9/24]}]
     nameservers: [198.51.100.53]
@@ -217,29 +219,30 @@ const COSTLY: &str = "  network:
     extraConfig: {maxPods: -5}
 ";
 
-/// Each costs itself alone: kubelet runs, and so does what it looks after.
+/// Each bad setting must affect only itself: the kubelet and its pods still run.
 fn settings_that_programs_refuse(
     home: &Path,
     machine: &mut Machine,
     node: &str,
     config: &str,
 ) -> anyhow::Result<()> {
-    // timesyncd starts with the latest time that it has seen, which was a wrong one here.
+    // timesyncd starts from the latest time it has recorded, which is the wrong time from the
+    // previous step.
     let forget = "find /var/lib/systemd/timesync -name clock -exec touch {} +";
     machine.sh(forget, 30)?;
     let bad = changed(home, "bad-settings.yaml", config, COSTLY)?;
     machinectl(home, &["apply-config", "-n", node, "-f", &bad], 60)?;
-    // Until there is a pod to run, kubelet is not started.
+    // The kubelet is not started until there is a pod to run.
     machinectl(home, &["bootstrap", "-n", node], 60)?;
     machine.console("machined: unit-crash-loop kubelet.service: ", 240)?;
     machine.console("machined: settings-refused kubelet: ", 60)?;
     let words = [
         "settings-refused kubelet",
-        "runs without any",
+        "runs without extra settings",
         "must not be a negative number",
     ];
     status_has(home, node, &words)?;
-    // Nobody took the logs until now: what was said before comes all the same.
+    // No syslog server was listening until now. The earlier messages must still be delivered.
     for (command, seconds) in [
         (
             "(setsid socat -u TCP-LISTEN:5514,reuseaddr,fork OPEN:/run/collected,creat,append &)",
@@ -252,19 +255,19 @@ fn settings_that_programs_refuse(
     ] {
         machine.sh(command, seconds)?;
     }
-    machine.console("machined: unit-crash-loop kubelet.service is over", 240)?;
+    machine.console("machined: unit-crash-loop kubelet.service is resolved", 240)?;
     machinectl(home, &["apply-config", "-n", node, "-f", config], 60)?;
-    machine.console("machined: settings-refused kubelet is over", 60)?;
+    machine.console("machined: settings-refused kubelet is resolved", 60)?;
     let bad = changed(home, "bad-runtime.yaml", config, NO_RUNTIME)?;
     machinectl(home, &["apply-config", "-n", node, "-f", &bad], 60)?;
     machine.console("machined: settings-refused containerd: ", 240)?;
-    machine.console("machined: unit-crash-loop containerd.service is over", 240)?;
+    machine.console("machined: unit-crash-loop containerd.service is resolved", 240)?;
     machinectl(home, &["apply-config", "-n", node, "-f", config], 60)?;
-    machine.console("machined: settings-refused containerd is over", 60)?;
+    machine.console("machined: settings-refused containerd is resolved", 60)?;
     Ok(())
 }
 
-// Files of ever smaller sizes, until root's own reserve is gone too.
+// Allocates ever smaller files, until the blocks reserved for root are used up too.
 const FILL: &str = "mkdir /var/filler; n=0; for s in 1G 64M 4M 256K 4K; do \
     while fallocate -l $s /var/filler/$n 2>/dev/null; do n=$((n+1)); done; done; df /var";
 
@@ -276,23 +279,23 @@ fn a_full_disk(home: &Path, machine: &mut Machine, node: &str, config: &str) -> 
     let refused = machinectl_fails(home, &["apply-config", "-n", node, "-f", &new], 60)?;
     for words in [
         "/var/lib/machined/ledger",
-        "nothing was accepted",
-        "free space",
+        "the change was not saved",
+        "free up space",
     ] {
         ensure!(
             refused.stderr.contains(words),
-            "no {words:?}: {}",
+            "the error does not contain {words:?}: {}",
             refused.stderr
         );
     }
     let status = status_has(home, node, &["disk-full /var"])?;
-    ensure!(status.contains("free space"), "no next step: {status}");
+    ensure!(status.contains("free up disk space"), "the status has no next step: {status}");
     machine.sh("rm -r /var/filler", 60)?;
-    machine.console("machined: disk-full /var is over", 60)?;
-    // What was accepted before is all there, and the refused one is welcome now.
+    machine.console("machined: disk-full /var is resolved", 60)?;
+    // The earlier config is intact, and the rejected config is accepted now.
     machinectl(home, &["apply-config", "-n", node, "-f", &new], 60)?;
     let history = machinectl(home, &["config", "history", "-n", node], 60)?;
-    ensure!(history.lines().count() == 3, "two generations: {history}");
+    ensure!(history.lines().count() == 3, "expected two generations: {history}");
     machinectl(home, &["apply-config", "-n", node, "-f", config], 60).map(drop)
 }
 
@@ -301,7 +304,7 @@ fn a_bus_that_goes_away(home: &Path, machine: &mut Machine, node: &str) -> anyho
     machine.console("machined: bus-away system bus: ", 60)?;
     status_has(home, node, &["bus-away system bus", "next:"])?;
     machine.sh("systemctl start dbus.socket dbus-broker.service", 60)?;
-    machine.console("machined: bus-away system bus is over", 60)?;
+    machine.console("machined: bus-away system bus is resolved", 60)?;
     Ok(())
 }
 
@@ -311,19 +314,20 @@ fn a_clock_and_a_generation_that_are_wrong(
     node: &str,
     config: &str,
 ) -> anyhow::Result<()> {
-    machine.console("cp1 serves the machine API, generation 2", 180)?;
+    machine.console("cp1 is serving the machine API with config generation 2", 180)?;
     machine.console("machined: state-unreadable ledger: ", 60)?;
     machine.console("machined: clock-wrong clock: ", 60)?;
-    // Both ends' certificates are valid by the mended clock, or this would fail.
+    // This request works only if the agent has advanced the clock far enough for both certificates
+    // to be valid.
     let words = ["clock-wrong", "state-unreadable", "0000000003.generation"];
     status_has(home, node, &words)?;
     machinectl(home, &["apply-config", "-n", node, "-f", config], 60)?;
-    machine.console("machined: state-unreadable ledger is over", 60)?;
-    // As timesyncd says that a server has told the time.
+    machine.console("machined: state-unreadable ledger is resolved", 60)?;
+    // timesyncd creates this file when it has synchronized with an NTP server.
     machine.sh(
         "mkdir -p /run/systemd/timesync && touch /run/systemd/timesync/synchronized",
         30,
     )?;
-    machine.console("machined: clock-wrong clock is over", 60)?;
+    machine.console("machined: clock-wrong clock is resolved", 60)?;
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! A machine that finds its first config itself: as a systemd credential, or on the small medium that hypervisors give it.
+//! Tests that a machine finds its first config automatically, in a systemd credential or on a
+//! NoCloud seed from the hypervisor.
 
 use qemu_tests::{
     Image, Machine, Spec, Workshop, add_static_address, lone_control_plane, machinectl, put,
@@ -21,10 +22,10 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
         ..spec.clone()
     };
     let machine = Machine::boot(&image, &shop, &credential)?;
-    machine.console("cp1 serves the machine API, generation 1", 180)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 180)?;
     machine.cut_power();
 
-    // A machine with an enrolment bundle takes no config from a seed.
+    // A machine with an enrollment bundle ignores the config on a seed.
     let cdrom = home.join("seed.iso");
     seed_in_a_drive(&cdrom, &config)?;
     let anchored = Spec {
@@ -47,10 +48,10 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
         ..spec.clone()
     };
     let machine = Machine::boot(&image, &shop, &given)?;
-    machine.console("cp1 serves the machine API, generation 1", 180)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 180)?;
     machine.cut_power();
 
-    // What hypervisors write unasked.
+    // Hypervisors write user-data like this by default.
     let cloud = home.join("cloud-config");
     put(&cloud, "#cloud-config\nhostname: cp1\n")?;
     let disk = home.join("seed.img");
@@ -62,7 +63,7 @@ fn a_machine_takes_the_config_that_its_hypervisor_has() -> anyhow::Result<()> {
         ..spec
     };
     let mut machine = Machine::boot(&image, &shop, &given)?;
-    machine.console("user-data of the NoCloud seed is cloud-init's", 180)?;
+    machine.console("the NoCloud seed's user-data is in cloud-init format", 180)?;
     machine.sh(HAS_SEED_NETWORK, 60)?;
     machine.cut_power();
 

@@ -1,7 +1,12 @@
-//! Three control planes and a worker from one command. One loses its power while it joins; the holder of
-//! the virtual IP is lost for good and replaced; the control planes reboot in turn while requests go on;
-//! then two of three are lost, and the cluster is recovered from what the third has. Another three go over to a release, also while requests
-//! go on. A recipe of its own, `just e2e ha`: emulated on two processors the upgrade alone takes about two hours.
+//! High availability tests with three control planes and a worker, created by one command.
+//!
+//! In the first test, a control plane loses power while it joins, and the holder of the virtual IP
+//! is lost permanently and replaced. The control planes then reboot one at a time under API
+//! requests. Finally two of the three are lost, and the cluster is recovered from the data of the
+//! third. The second test upgrades another cluster to a new release, also under API requests.
+//!
+//! These tests have their own recipe, `just e2e ha`: emulated on two CPUs, the upgrade alone takes
+//! about two hours.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -10,13 +15,15 @@ use anyhow::{Context, ensure};
 use qemu_tests::{Deadline, Image, LocalCluster, Requests, Workshop, apply, release};
 
 const CONTROL_PLANES: [&str; 3] = ["cp1", "cp2", "cp3"];
-/// Where the second one is.
+/// The IP address of cp2.
 const CP2: &str = "198.51.100.12";
 
-/// Between two questions: each one is a handshake, which an emulated machine has better uses for.
+/// The pause between polls. Each poll needs a TLS handshake, which is expensive on an emulated
+/// machine.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// Asks until it is so. Who cannot be asked yet is asked again.
+/// Polls until the condition holds. Errors are retried too, because a machine may not be reachable
+/// yet.
 fn until(
     seconds: u64,
     what: &str,
@@ -46,7 +53,7 @@ fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
         "--timeout=600s",
     ];
     cluster.kubectl("cp1", &nodes)?;
-    ensure!(cluster.voters("cp1")? == CONTROL_PLANES, "not three voters");
+    ensure!(cluster.voters("cp1")? == CONTROL_PLANES, "etcd does not have three voters");
 
     apply(shop.path(), &cluster.kubeconfig(), "keeps.yaml", KEEPS)?;
     let requests = Requests::begin(&cluster)?;
@@ -57,21 +64,21 @@ fn three_control_planes_are_kept_and_made_again() -> anyhow::Result<()> {
     let survivor = cluster.a_holder_is_lost()?;
     ensure!(
         cluster.keeps(survivor)? == keeps,
-        "the stateful pod is another"
+        "the stateful pod was recreated or restarted"
     );
 
     let together = CONTROL_PLANES.join(",");
     requests.outlast(|| cluster.machinectl(&["reboot", "-n", &together, "--timeout", "1h"]))?;
     ensure!(
         cluster.keeps("cp1")? == keeps,
-        "the stateful pod is another"
+        "the stateful pod was recreated or restarted"
     );
 
     cluster.the_quorum_is_lost()?;
     cluster.kubectl("cp1", &nodes)?;
     ensure!(
         cluster.keeps("cp1")? == keeps,
-        "the stateful pod is another"
+        "the stateful pod was recreated or restarted"
     );
     drop(cluster);
     shop.done();
@@ -90,7 +97,7 @@ fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow:
     let upgrade = ["upgrade", &release, "-n", &together, "--timeout", "1h"];
     let upgraded = requests.outlast(|| cluster.machinectl(&upgrade))?;
     ensure!(
-        upgraded.matches("on 0.0.1 and well").count() == 3,
+        upgraded.matches("healthy on version 0.0.1").count() == 3,
         "{upgraded}"
     );
     eprintln!("{upgraded}");
@@ -99,7 +106,7 @@ fn three_control_planes_go_over_to_a_release_and_no_request_is_lost() -> anyhow:
     Ok(())
 }
 
-/// A stateful pod, on the worker.
+/// A StatefulSet with one pod, which runs on the worker.
 const KEEPS: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet
@@ -116,7 +123,7 @@ spec:
       volumes: [{name: usr, hostPath: {path: /usr}}]
 "#;
 
-/// The cluster that is lost and made again.
+/// The cluster of the failover and recovery test.
 struct Cluster<'a>(LocalCluster<'a>);
 
 impl<'a> Deref for Cluster<'a> {
@@ -128,7 +135,8 @@ impl<'a> Deref for Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// One command makes it; the second machine's power goes as soon as the others count with it.
+    /// Creates the cluster with one command, and cuts the power of cp2 as soon as it is an etcd
+    /// member.
     fn create(&self, image: &Image) -> anyhow::Result<()> {
         let image = image.folder().display().to_string();
         let create = [
@@ -144,12 +152,12 @@ impl Cluster<'_> {
         ];
         std::thread::scope(|scope| {
             let created = scope.spawn(|| self.machinectl(&create));
-            until(3600, "cp2 to be a member of etcd", || {
+            until(3600, "cp2 to be an etcd member", || {
                 let members = self.members("cp1");
                 let joins = members.map(|list| list.lines().any(|line| line.contains(CP2)));
                 Ok(created.is_finished() || joins?)
             })?;
-            ensure!(!created.is_finished(), "created, and cp2 never joined");
+            ensure!(!created.is_finished(), "`cluster create` finished before cp2 was seen joining");
             self.machinectl(&["cluster", "stop", "ha", "cp2"])?;
             self.machinectl(&["cluster", "start", "ha", "cp2"])?;
             let created = created
@@ -163,7 +171,7 @@ impl Cluster<'_> {
         self.machinectl(&["etcd", "members", "-n", at])
     }
 
-    /// Who has a vote, sorted.
+    /// Returns the sorted names of the voting etcd members.
     fn voters(&self, at: &str) -> anyhow::Result<Vec<String>> {
         let members = self.members(at)?;
         let rows = members
@@ -175,13 +183,14 @@ impl Cluster<'_> {
         Ok(voters)
     }
 
-    /// How the stateful pod is told from one made later.
+    /// Returns the stateful pod's UID and restart count, which change if it is recreated or
+    /// restarted.
     fn keeps(&self, at: &str) -> anyhow::Result<String> {
         let columns = "jsonpath={.metadata.uid} {.status.containerStatuses[0].restartCount}";
         self.kubectl(at, &["get", "pod", "keeps-0", "-o", columns])
     }
 
-    /// Whose keepalived says that it holds the virtual IP.
+    /// Returns the machine that holds the virtual IP, according to its keepalived log.
     fn holder(&self, among: &[&'static str]) -> anyhow::Result<Option<&'static str>> {
         for machine in among {
             let log = self.machinectl(&["logs", "keepalived.service", "-n", machine])?;
@@ -193,10 +202,11 @@ impl Cluster<'_> {
         Ok(None)
     }
 
-    /// Its power goes: another holds the address, the worker's node is kept alive, and a machine of the
-    /// same name on an empty disk takes the lost one's place. Returns one that was there all the time.
+    /// Cuts the power of the virtual IP's holder. Another machine must take over the address, and
+    /// the worker must keep renewing its lease. A machine with the same name and an empty disk then
+    /// replaces the lost machine. Returns a control plane that was up the whole time.
     fn a_holder_is_lost(&self) -> anyhow::Result<&'static str> {
-        let lost = self.holder(&CONTROL_PLANES)?.context("nobody holds it")?;
+        let lost = self.holder(&CONTROL_PLANES)?.context("no machine holds the virtual IP")?;
         let rest: Vec<_> = CONTROL_PLANES.into_iter().filter(|m| *m != lost).collect();
         let before = self.members(rest[0])?;
         self.machinectl(&["cluster", "stop", "ha", lost])?;
@@ -218,7 +228,7 @@ impl Cluster<'_> {
             Ok(renewed.get_or_insert_with(|| now.clone()) != &now)
         })?;
         self.machinectl(&["cluster", "start", "ha", lost, "--wipe"])?;
-        ensure!(self.voters(rest[0])? == CONTROL_PLANES, "not three voters");
+        ensure!(self.voters(rest[0])? == CONTROL_PLANES, "etcd does not have three voters");
         let id = |members: &str| {
             let row = members.lines().find(|line| line.starts_with(lost));
             row.and_then(|row| row.split_whitespace().nth(1))
@@ -227,23 +237,23 @@ impl Cluster<'_> {
         let after = self.members(rest[0])?;
         ensure!(
             id(&before) != id(&after),
-            "{lost} is the same member: {after}"
+            "{lost} still has its old member ID: {after}"
         );
         Ok(rest[0])
     }
 
-    /// Two of three are gone for good.
+    /// Loses two of the three control planes permanently, and recovers etcd from the third.
     fn the_quorum_is_lost(&self) -> anyhow::Result<()> {
         for machine in ["cp2", "cp3"] {
             self.machinectl(&["cluster", "stop", "ha", machine])?;
         }
         self.machinectl(&["etcd", "recover", "--from-data", "-n", "cp1"])?;
         self.machinectl(&["status", "--wait", "-n", "cp1", "--timeout", "1h"])?;
-        ensure!(self.voters("cp1")? == ["cp1"], "others are members still");
+        ensure!(self.voters("cp1")? == ["cp1"], "the lost machines are still etcd voters");
         for machine in ["cp2", "cp3"] {
             self.machinectl(&["cluster", "start", "ha", machine, "--wipe"])?;
         }
-        ensure!(self.voters("cp1")? == CONTROL_PLANES, "not three voters");
+        ensure!(self.voters("cp1")? == CONTROL_PLANES, "etcd does not have three voters");
         Ok(())
     }
 }

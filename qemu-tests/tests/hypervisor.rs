@@ -1,4 +1,5 @@
-//! What a hypervisor may ask of a machine, and what not.
+//! Tests which QEMU guest agent commands a hypervisor may use, and that all other commands are
+//! disabled.
 
 use anyhow::{Context, ensure};
 use qemu_tests::{
@@ -24,13 +25,13 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
     )?;
     let cards = hypervisor.ask("guest-network-get-interfaces", &none)?;
     ensure!(cards.to_string().contains("\"10.0.2.15\""), "{cards}");
-    // From the hardware clock, as after a machine was paused.
+    // Sets the time from the hardware clock, as a hypervisor does after it has paused a machine.
     hypervisor.ask("guest-set-time", &none)?;
     nothing_else_is_allowed(&mut hypervisor)?;
 
-    // A backup that never comes back.
+    // Simulate a backup that never thaws the file systems.
     let frozen = hypervisor.ask("guest-fsfreeze-freeze", &none)?;
-    ensure!(frozen == 2, "{frozen} are frozen, not state and etcd's");
+    ensure!(frozen == 2, "{frozen} file systems are frozen; expected two (state and etcd)");
     let held = "(touch /var/written /var/lib/etcd/written &); sleep 2; test ! -e /var/written";
     machine.sh(held, 30)?;
     machine.console("the hypervisor did not thaw the file systems", 180)?;
@@ -58,7 +59,7 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
         "systemctl is-active fstrim.timer && systemctl start fstrim.service",
         120,
     )?;
-    // A thaw allows again what a freeze has forbidden, and no more.
+    // A thaw re-enables only the commands that the freeze disabled.
     nothing_else_is_allowed(&mut hypervisor)?;
     machine.sh("! systemctl is-active machined-thaw", 30)?;
     let write = "systemctl start opt-cni-bin.mount && for folder in /home /mnt /opt /srv /opt/cni/bin; do echo data >$folder/kept; done";
@@ -84,7 +85,7 @@ fn a_hypervisor_freezes_a_machine_and_shuts_it_down_and_runs_nothing_in_it() -> 
 
 fn nothing_else_is_allowed(hypervisor: &mut Hypervisor) -> anyhow::Result<()> {
     let info = hypervisor.ask("guest-info", &json!({}))?;
-    let commands = info["supported_commands"].as_array().context("no list")?;
+    let commands = info["supported_commands"].as_array().context("guest-info returned no command list")?;
     let allowed = commands.iter().filter(|command| command["enabled"] == true);
     let mut allowed: Vec<_> = allowed.filter_map(|one| one["name"].as_str()).collect();
     allowed.sort_unstable();

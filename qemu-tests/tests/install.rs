@@ -1,5 +1,6 @@
-//! A machine as a rack has it, with an empty disk: UEFI, NVMe, a common network card, and nothing virtio. A stick brings it onto its disk,
-//! and it stays there, whatever else is plugged in.
+//! Tests an install from a USB stick to the empty disk of an emulated server with UEFI, NVMe, a
+//! common NIC and no virtio devices. The machine must then keep using that disk, whatever other
+//! disks are attached.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -10,7 +11,7 @@ use qemu_tests::{
     Image, Machine, Server, Spec, Workshop, empty_disk, lone_control_plane, machinectl, put, run,
 };
 
-/// A disk for data, and one that is another machine's.
+/// One volume on an empty data disk, and one on a disk that holds another machine's installation.
 const VOLUMES: &str = "machine:
   volumes:
     - {name: data, disk: {serial: data}, mountPath: /var/mnt/data}
@@ -53,11 +54,12 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
             ..Server::default()
         }),
         shell: data.is_some(),
-        // What the machine is known by is on the stick.
+        // The machine's config and secrets are on the USB stick.
         credentials: Vec::new(),
         ..spec.clone()
     };
-    // Only one disk is empty, though udev and the kernel find nothing on the others either.
+    // Only one disk is empty, although udev and the kernel detect nothing on the other disks
+    // either.
     let (twice, lost) = (home.join("twice.raw"), home.join("lost.raw"));
     used_twice(&twice)?;
     table_for_large_sectors(&lost)?;
@@ -71,11 +73,11 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
     machine.console("cp1 is installed on ", 300)?;
     machine.ended(120)?;
 
-    // A disk that has been used: its partitions have the same names and ids.
+    // Attach a copy of the installed disk, whose partitions have the same names and IDs.
     let old = home.join("old.qcow2");
     std::fs::copy(&disk, &old)?;
     let mut machine = Machine::boot(&image, &shop, &with(&old, Some(&data)))?;
-    machine.console("cp1 serves the machine API, generation 1", 300)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 300)?;
     machine.sh(
         "grep -q 'machined.arguments hugepages=4 ' /proc/cmdline",
         30,
@@ -90,7 +92,7 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
     )?;
     let told = machine.console("machined: volume-missing taken", 300)?;
     ensure!(
-        told.contains("it is not empty: an installed machine"),
+        told.contains("the disk is not empty: a machined installation"),
         "{told}"
     );
     machine.sh(
@@ -100,7 +102,7 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
     machine.cut_power();
 
     let mut machine = Machine::boot(&image, &shop, &with(&old, Some(&data)))?;
-    machine.console("cp1 serves the machine API, generation 2", 300)?;
+    machine.console("cp1 is serving the machine API with config generation 2", 300)?;
     machine.console("machined: volume-missing taken", 300)?;
     let kept = machine.sh("cat /var/mnt/data/file", 60)?;
     ensure!(kept.contains("kept"), "{kept}");
@@ -111,19 +113,20 @@ fn a_stick_installs_a_server_that_starts_from_its_disk_and_keeps_its_state_there
 
 const DISK: u64 = 16 << 30;
 
-/// With two file systems: udev says nothing of it then.
+/// Creates a disk with two file system signatures. udev reports no file system for such a disk.
 fn used_twice(disk: &Path) -> anyhow::Result<()> {
     let file = File::create_new(disk)?;
     file.set_len(DISK)?;
     let words = ["-q", "-E", "nodiscard", &disk.display().to_string()];
     let made = run(Path::new("mkfs.ext4"), &words, &[], 60)?;
     ensure!(made.code == 0, "{}", made.stderr);
-    // Squashfs, version 4, where ext4 has nothing.
+    // A squashfs version 4 signature, in an area that ext4 does not use.
     file.write_all_at(b"hsqs", 0)?;
     Ok(file.write_all_at(&[4, 0], 28)?)
 }
 
-/// Of GPT's two tables the kernel finds neither: all that is left is what keeps older systems away.
+/// Creates a disk that has only a protective MBR. This is how a GPT for another sector size looks
+/// to the kernel, which finds neither of its two tables.
 fn table_for_large_sectors(disk: &Path) -> anyhow::Result<()> {
     let file = File::create_new(disk)?;
     file.set_len(DISK)?;

@@ -1,4 +1,4 @@
-//! The real Flannel, local-path-provisioner and Spegel, through a reboot and an upgrade.
+//! Tests the real Flannel, local-path-provisioner and Spegel across a reboot and an upgrade.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ fn real_addons_run_and_a_volume_survives_a_reboot_and_an_upgrade() -> anyhow::Re
     let node = format!("cp1={}", machine.api);
     let kubeconfig = home.join("kubeconfig");
     configure_without_pod_network(home, &demo.join("cp1.yaml"), &node)?;
-    machine.console("cp1 serves the machine API, generation 1", 120)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 120)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     let path = kubeconfig.display().to_string();
     machinectl(

@@ -1,5 +1,5 @@
-//! A machine that has hard times: it becomes a cluster while its agent is killed over and over, takes back
-//! configs that nobody confirms, and names an etcd that stands still.
+//! Tests that a machine bootstraps a cluster while its agent is killed repeatedly, reverts configs
+//! that are not confirmed, and reports an etcd that hangs.
 
 use std::path::Path;
 
@@ -19,7 +19,8 @@ fn a_cluster_comes_and_stays_through_hard_times() -> anyhow::Result<()> {
     let (mut machine, node) = restore_unconfigured(at, &spec)?;
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
-    // While it works on it, at moments that get further apart: each finds it at something else.
+    // Kill the agent during the bootstrap at growing intervals, so that each kill interrupts a
+    // different step.
     machine.sh(KILLS, 30)?;
     settled(home, &node)?;
     machine.console("story: the agent was killed 14 times", 600)?;
@@ -28,11 +29,12 @@ fn a_cluster_comes_and_stays_through_hard_times() -> anyhow::Result<()> {
     a_try_goes_back(home, &node, &config)?;
     a_try_that_nobody_can_reach_goes_back(home, &node, &config)?;
     a_killed_agent_goes_on(home, &mut machine, &kubeconfig, &node)?;
-    // kubelet may be about to start the API server anew: the power goes in the middle of it.
+    // The kubelet may be about to restart the API server, so the power cut can interrupt that
+    // restart.
     an_etcd_that_is_down_is_named(home, &mut machine, &node)?;
 
     machine.cut_power();
-    let (_machine, node) = booted(at, &spec, "cp1 serves the machine API")?;
+    let (_machine, node) = booted(at, &spec, "cp1 is serving the machine API")?;
     settled(home, &node)?;
     shop.done();
     Ok(())
@@ -45,7 +47,7 @@ fn a_try_goes_back(home: &Path, node: &str, config: &str) -> anyhow::Result<()> 
         "machine:\n  sysctls:\n    vm.swappiness: \"7\"\n",
         1,
     );
-    ensure!(tried != text, "the config has changed its shape");
+    ensure!(tried != text, "the generated config has no `machine:` line");
     let path = home.join("tried.yaml");
     put(&path, &tried)?;
     let path = path.display().to_string();
@@ -61,7 +63,7 @@ fn a_try_goes_back(home: &Path, node: &str, config: &str) -> anyhow::Result<()> 
         "20s",
     ];
     machinectl(home, &apply, 60)?;
-    // Neither a dry run nor an invalid document touches the pending try.
+    // Neither a dry run nor an invalid config affects the config that is waiting for confirmation.
     machinectl(
         home,
         &["apply-config", "-n", node, "-f", config, "--dry-run"],
@@ -71,7 +73,7 @@ fn a_try_goes_back(home: &Path, node: &str, config: &str) -> anyhow::Result<()> 
     put(&bad, &text.replace("hostname:", "hostnam:"))?;
     let bad = bad.display().to_string();
     machinectl_fails(home, &["apply-config", "-n", node, "-f", &bad], 60)?;
-    let deadline = qemu_tests::Deadline::new(120, "the try to go back");
+    let deadline = qemu_tests::Deadline::new(120, "the unconfirmed config to be reverted");
     loop {
         let history = machinectl(home, &["config", "history", "-n", node], 60)?;
         if history.contains("reverted") {
@@ -81,7 +83,8 @@ fn a_try_goes_back(home: &Path, node: &str, config: &str) -> anyhow::Result<()> 
     }
 }
 
-/// With an address that leads nowhere nobody can confirm it, or ask the machine anything.
+/// Tries a config with an unreachable address, so that no client can confirm it or query the
+/// machine.
 fn a_try_that_nobody_can_reach_goes_back(
     home: &Path,
     node: &str,
@@ -93,7 +96,7 @@ fn a_try_that_nobody_can_reach_goes_back(
     put(&path, &text.replacen("machine:\n", lost, 1))?;
     let path = path.display().to_string();
     let words = ["apply-config", "-n", node, "-f", &path, "--mode", "try"];
-    // Its answer may be lost with the address.
+    // The response may be lost when the address changes.
     if let Err(why) = machinectl(home, &[&words[..], &["--timeout", "45s"]].concat(), 60) {
         eprintln!("{why:#}");
     }
@@ -109,7 +112,7 @@ fn a_try_that_nobody_can_reach_goes_back(
         }
         deadline.left()?;
     }
-    ensure!(away, "the try was reachable all the time: it tried nothing");
+    ensure!(away, "the machine was always reachable, so the tried config had no effect");
     settled(home, node)
 }
 
@@ -132,16 +135,16 @@ fn a_killed_agent_goes_on(
     ];
     let before = kubectl(kubeconfig, &pods, 60)?;
     machine.sh("systemctl kill -s KILL machined.service", 30)?;
-    machine.console("cp1 serves the machine API", 60)?;
+    machine.console("cp1 is serving the machine API", 60)?;
     settled(home, node)?;
     let ready = kubectl(kubeconfig, &["get", "node", "cp1"], 60)?;
     ensure!(ready.contains(" Ready"), "{ready}");
     let after = kubectl(kubeconfig, &pods, 60)?;
-    ensure!(before == after, "pods were made anew: {before} {after}");
+    ensure!(before == after, "pods were recreated: {before} {after}");
     Ok(())
 }
 
-/// Every process of this name, by what the kernel calls it.
+/// Returns a shell command that sends a signal to every process in the guest with this name.
 fn signal(name: &str, signal: &str) -> String {
     format!(
         "for p in /proc/[0-9]*; do read -r name <$p/comm; \
@@ -160,6 +163,6 @@ fn an_etcd_that_is_down_is_named(
     ensure!(status.contains("etcd-down"), "{status}");
     machine.sh(&signal("etcd", "CONT"), 60)?;
     machine
-        .console("machined: etcd-down etcd is over", 240)
+        .console("machined: etcd-down etcd is resolved", 240)
         .map(drop)
 }

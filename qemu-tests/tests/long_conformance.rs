@@ -1,5 +1,5 @@
-//! Thirty of Kubernetes' conformance tests, which together touch what a node brings: kubelet, containerd, the pod network, DNS,
-//! kube-proxy, volumes and security contexts.
+//! Runs thirty Kubernetes conformance tests that together cover what a node provides: the kubelet,
+//! containerd, the pod network, DNS, kube-proxy, volumes and security contexts.
 
 use anyhow::ensure;
 use qemu_tests::conformance::{Results, Suite, on_booted};
@@ -9,7 +9,7 @@ use qemu_tests::{Image, Workshop};
 fn thirty_conformance_tests_pass() -> anyhow::Result<()> {
     let (suite, shop) = (Suite::built()?, Workshop::new("thirty-results")?);
     let tests = suite.named(include_str!("long_conformance/thirty.txt").lines())?;
-    ensure!(tests.len() == 30, "the list names {}", tests.len());
+    ensure!(tests.len() == 30, "thirty.txt selects {} tests", tests.len());
     let results = Results::at(shop.path())?;
     on_booted("thirty", &Image::from_env()?, &suite, &tests, &results)?;
     shop.done();

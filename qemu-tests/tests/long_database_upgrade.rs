@@ -1,4 +1,4 @@
-//! An upgrade of a node that runs a database, to a release whose kubelet crashes.
+//! Tests the upgrade of a node that runs a database, to a release whose kubelet crashes.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -80,16 +80,17 @@ fn the_database_stops_cleanly_and_a_crashing_kubelet_is_rolled_back() -> anyhow:
             .join()
             .map_err(|_| anyhow!("machinectl upgrade"))?
     })?;
-    let reason = "went back to version 0.0.0: kubelet";
+    let reason = "rolled back to version 0.0.0: kubelet";
     ensure!(failed.stderr.contains(reason), "{}", failed.stderr);
     machine.cut_power();
     shop.done();
     Ok(())
 }
 
-/// Releases the budget after the drain timeout has passed, and watches the pod stop.
+/// Deletes the PodDisruptionBudget after the drain timeout has passed, and checks that the pod gets
+/// its full shutdown time.
 fn switch_over_late(home: &Path, node: &str, kubeconfig: &Path) -> anyhow::Result<()> {
-    let deadline = Deadline::new(1200, "the budget to hold the drain beyond its timeout");
+    let deadline = Deadline::new(1200, "the PodDisruptionBudget to block the drain beyond its timeout");
     loop {
         let status = machinectl(home, &["status", "-n", node], 120).unwrap_or_default();
         if status.contains("cannot evict default/db") {

@@ -1,5 +1,6 @@
-//! A machine of role `etcd`, booted: its member is a unit with systemd's own sandbox around it, goes on after
-//! a power cut as who it was, waits for its disk where that goes away, and lives again on an empty one from a snapshot.
+//! Tests a booted machine with the role `etcd`, whose member runs as a sandboxed systemd unit. The
+//! member must keep its identity after a power cut, wait for its disk if the disk is detached, and
+//! be recoverable from a snapshot on an empty disk.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use qemu_tests::{
     machinectl_fails, put,
 };
 
-/// Its data has a disk of its own.
+/// Puts the etcd data on a dedicated disk.
 const DISK: &str =
     "machine: {volumes: [{name: etcd, disk: {serial: data}, mountPath: /var/lib/etcd}]}\n";
 
@@ -51,7 +52,7 @@ fn an_etcd_machine_serves_stays_and_is_made_again() -> anyhow::Result<()> {
     ensure!(services.lines().any(runs), "{services}");
     for idle in ["kubelet.service", "containerd.service"] {
         let off = |line: &str| line.contains(idle) && line.contains(" inactive ");
-        ensure!(services.lines().any(off), "{idle} is not off: {services}");
+        ensure!(services.lines().any(off), "{idle} is not inactive: {services}");
     }
     let health = machinectl(home, &["etcd", "health", "-n", &node], 60)?;
     ensure!(!health.contains("CAUSE"), "{health}");
@@ -62,16 +63,16 @@ fn an_etcd_machine_serves_stays_and_is_made_again() -> anyhow::Result<()> {
 
     machine.cut_power();
     let mut machine = Machine::boot(&image, &shop, &first)?;
-    machine.console("e1 serves the machine API", 120)?;
+    machine.console("e1 is serving the machine API", 120)?;
     let node = format!("e1={}", machine.api);
     settled(home, &node)?;
     let after = self::member(home, &node)?;
-    ensure!(after == member, "{member} is {after}");
+    ensure!(after == member, "the member ID changed from {member} to {after}");
     a_disk_that_goes_away(home, &mut machine, &node)?;
     let after = self::member(home, &node)?;
-    ensure!(after == member, "{member} is {after}");
+    ensure!(after == member, "the member ID changed from {member} to {after}");
 
-    // Its disk is gone, and with it all that there was of this cluster.
+    // Boot with new disks, so that all of the cluster's data is lost.
     machine.cut_power();
     let machine = Machine::boot(&image, &shop, &spec("e1-anew")?)?;
     let node = enrol(home, &machine, &config)?;
@@ -79,12 +80,13 @@ fn an_etcd_machine_serves_stays_and_is_made_again() -> anyhow::Result<()> {
     machinectl(home, &recover, 120)?;
     settled(home, &node)?;
     let recovered = self::member(home, &node)?;
-    ensure!(recovered != member, "a copy is a cluster of its own");
+    ensure!(recovered != member, "a cluster restored from a snapshot must have a new member ID");
     shop.done();
     Ok(())
 }
 
-/// The agent stays and says so, and no second member begins on the system's own disk.
+/// Detaches the etcd disk. The agent must keep running and report the missing volume, and no second
+/// member may start on the system disk.
 fn a_disk_that_goes_away(home: &Path, machine: &mut Machine, node: &str) -> anyhow::Result<()> {
     let pull = "cd $(realpath /sys/block/$(basename $(realpath /dev/disk/by-id/virtio-data))/device/..) && echo 1 >remove";
     machine.sh(pull, 30)?;
@@ -95,8 +97,8 @@ fn a_disk_that_goes_away(home: &Path, machine: &mut Machine, node: &str) -> anyh
     machine.sh("echo 1 >/sys/bus/pci/rescan && udevadm settle", 60)?;
     let again = ["services", "restart", "machined-volumes", "-n", node];
     machinectl(home, &again, 120)?;
-    machine.console("machined: volume-missing etcd is over", 120)?;
-    let deadline = Deadline::new(240, "the member to serve again");
+    machine.console("machined: volume-missing etcd is resolved", 120)?;
+    let deadline = Deadline::new(240, "the etcd member to serve again");
     while machinectl(home, &["etcd", "members", "-n", node], 60).is_err() {
         deadline.left()?;
     }
@@ -107,7 +109,7 @@ fn enrol(home: &Path, machine: &Machine, config: &str) -> anyhow::Result<String>
     machine.console("machined: maintenance", 120)?;
     let node = format!("e1={}", machine.api);
     machinectl(home, &["apply-config", "-n", &node, "-f", config], 60)?;
-    machine.console("e1 serves the machine API, generation 1", 120)?;
+    machine.console("e1 is serving the machine API with config generation 1", 120)?;
     Ok(node)
 }
 
@@ -116,7 +118,7 @@ fn settled(home: &Path, node: &str) -> anyhow::Result<()> {
     machinectl(home, &settled, 400).map(drop)
 }
 
-/// The id of the only member.
+/// Returns the ID of the only etcd member.
 fn member(home: &Path, node: &str) -> anyhow::Result<String> {
     let members = machinectl(home, &["etcd", "members", "-n", node], 60)?;
     let rows: Vec<Vec<_>> = members
@@ -124,7 +126,7 @@ fn member(home: &Path, node: &str) -> anyhow::Result<String> {
         .skip(1)
         .map(|line| line.split_whitespace().collect())
         .collect();
-    ensure!(rows.len() == 1, "not one member: {members}");
+    ensure!(rows.len() == 1, "expected exactly one member: {members}");
     let id = rows[0].get(1).filter(|_| rows[0][0] == "e1");
-    Ok((*id.context("no e1")?).to_owned())
+    Ok((*id.context("the only member is not e1")?).to_owned())
 }

@@ -62,7 +62,7 @@ fn addons_find_what_they_need_on_the_host() -> anyhow::Result<()> {
 
     machinectl(home, &["reboot", "-n", &node], 60)?;
     machine.ended(300)?;
-    let (mut machine, node) = booted(at, &spec, "cp1 serves the machine API")?;
+    let (mut machine, node) = booted(at, &spec, "cp1 is serving the machine API")?;
     settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
     machine.sh("grep kept /mnt/data/file", 30)?;

@@ -1,5 +1,5 @@
-//! From a stick to a Ready node, on a server without any virtio device, with etcd on a disk of its own. The power goes once in the
-//! middle of the install.
+//! Tests the path from a USB stick to a Ready node, on a server without virtio devices and with a
+//! dedicated etcd disk. The power is cut once during the install.
 
 use std::path::Path;
 use std::time::Duration;
@@ -48,9 +48,10 @@ fn a_server_goes_from_a_stick_to_ready_though_the_power_goes_once() -> anyhow::R
         ..spec
     };
     let machine = Machine::boot(&image, &shop, &spec)?;
-    // On the disk with the serial number: the kernel counts two as they answer.
+    // The disk is selected by serial number. Its device name varies, because the kernel numbers the
+    // two disks in the order in which they respond.
     machine.console("cp1 is being installed on /dev/nvme", 300)?;
-    // Some of it is on the disk by then, wherever this host is quick.
+    // On a fast host, part of the image has been written by then.
     std::thread::sleep(Duration::from_secs(5));
     machine.cut_power();
 
@@ -68,13 +69,13 @@ fn a_server_goes_from_a_stick_to_ready_though_the_power_goes_once() -> anyhow::R
         ..spec
     };
     let machine = Machine::boot(&image, &shop, &spec)?;
-    machine.console("cp1 serves the machine API, generation 1", 900)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 900)?;
     let node = format!("cp1={}", machine.api);
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     settled(home, &node)?;
     ready_kubeconfig(home, &machine, &node)?;
     let log = machinectl(home, &["logs", "machined-volumes", "-n", &node], 60)?;
-    ensure!(log.contains("/var/lib/etcd keeps 99 % of"), "{log}");
+    ensure!(log.contains("/var/lib/etcd completed 99 % of"), "{log}");
     machine.cut_power();
     shop.done();
     Ok(())

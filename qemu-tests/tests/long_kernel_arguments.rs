@@ -1,5 +1,6 @@
-//! Arguments of the kernel come with the next boot, by the machine's own boot loader. Those that do not start the machine cost
-//! themselves, and no keyboard is needed. Its disk has large sectors, which the boot loader's file system has not.
+//! Tests that kernel arguments take effect on the next boot, through the machine's boot loader. If
+//! they prevent booting, the machine must drop them without manual intervention. The disk has
+//! 4096-byte sectors, unlike the boot partition's file system.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use qemu_tests::{
     upgrade,
 };
 
-/// Without it no `/usr` can be verified, and the initrd restarts the machine.
+/// Without dm-verity, `/usr` cannot be verified, and the initrd reboots the machine.
 const BAD: &str = "module_blacklist=dm_verity";
 const GOOD: &str = "hugepages=8";
 
@@ -48,7 +49,7 @@ fn arguments_that_do_not_start_the_machine_cost_themselves() -> anyhow::Result<(
     let spec = with_stick(None);
 
     let mut machine = Machine::boot(&image, &shop, &installing)?;
-    let installed = "cp1 is installed on /dev/nvme0n1, and restarts from there";
+    let installed = "cp1 is installed on /dev/nvme0n1 and will reboot from that disk";
     machine.console(installed, 600)?;
     machine.ended(120)?;
     for _ in 0..3 {
@@ -56,9 +57,9 @@ fn arguments_that_do_not_start_the_machine_cost_themselves() -> anyhow::Result<(
         machine.ended(300)?;
     }
     let mut machine = Machine::boot(&image, &shop, &spec)?;
-    machine.console("cp1 serves the machine API, generation 1", 300)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 300)?;
     let told = machine.console("machined: kernel-refused kernelArguments: ", 120)?;
-    ensure!(told.contains("did not come up with them"), "{told}");
+    ensure!(told.contains("failed to boot with the configured kernel arguments"), "{told}");
 
     with(GOOD)?;
     let node = format!("cp1={}", machine.api);
@@ -71,17 +72,17 @@ fn arguments_that_do_not_start_the_machine_cost_themselves() -> anyhow::Result<(
         ..spec
     };
     let mut machine = Machine::boot(&image, &shop, &restarts)?;
-    machine.console("cp1 serves the machine API, generation 2", 300)?;
+    machine.console("cp1 is serving the machine API with config generation 2", 300)?;
     let running = machine.sh("cat /proc/cmdline /proc/sys/vm/nr_hugepages", 30)?;
     let there = running.contains(" machined.arguments hugepages=8 ");
     let pages = running.lines().any(|line| line.trim() == "8");
     ensure!(there && pages, "{running}");
-    // Kept once a gateway has answered.
+    // The arguments are kept once a gateway has responded.
     let proven =
-        "until journalctl -b -o cat -u machined-trial | grep 'it is kept'; do sleep 2; done";
+        "until journalctl -b -o cat -u machined-trial | grep 'passed its health checks and is kept'; do sleep 2; done";
     machine.sh(proven, 300)?;
 
-    // They go with another version of the system, which proves itself with them.
+    // The arguments carry over to a new OS version, which passes its health checks with them.
     upgrade(home, &format!("cp1={}", machine.api), "0.0.1")?;
     let running = machine.sh("cat /proc/cmdline /usr/lib/os-release", 300)?;
     let both = running.contains(" hugepages=8") && running.contains("IMAGE_VERSION=0.0.1");

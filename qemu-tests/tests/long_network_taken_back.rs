@@ -1,14 +1,16 @@
-//! A config that takes a machine off its network, for good and not as a try: the one before it comes back by itself.
+//! Tests that a config that disconnects a machine from its network is reverted automatically, even
+//! if it was not applied in try mode.
 
 use anyhow::ensure;
 use qemu_tests::{
     Deadline, Image, Workshop, machinectl, put, restore_unconfigured, reusable_control_plane,
 };
 
-/// Its own address by QEMU's network, whose DHCP names no gateway; one answers all the same.
+/// The machine's address on QEMU's network. QEMU's DHCP server offers no gateway, but this gateway
+/// responds.
 const HERE: &str = "addresses: [10.0.2.15/24], routes: [{to: 0.0.0.0/0, via: 10.0.2.2}]";
 
-/// No gateway is there, and nobody looks for the machine there.
+/// A network without a gateway, on which no client can reach the machine.
 const ELSEWHERE: &str = "addresses: [192.0.2.9/24], routes: [{to: 0.0.0.0/0, via: 192.0.2.1}]";
 
 #[test]
@@ -30,18 +32,19 @@ fn a_network_where_nobody_answers_is_taken_back() -> anyhow::Result<()> {
     at(HERE)?;
     let apply = ["apply-config", "-n", &node, "-f", &config];
     machinectl(home, &apply, 60)?;
-    machine.console("cp1 serves the machine API, generation 1", 60)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 60)?;
 
-    // Until then nobody answers who could be missed.
+    // Wait for the route to the gateway. The agent can only miss a gateway that responded before
+    // the change.
     machine.sh(
         "until grep -q 0202000A /proc/net/route; do sleep 1; done",
         60,
     )?;
     at(ELSEWHERE)?;
     machinectl(home, &apply, 60)?;
-    let back = machine.console("machined: generation 2: no IPv4 gateway answers", 420)?;
-    ensure!(back.contains("back to generation 1"), "{back}");
-    let deadline = Deadline::new(120, "the machine to be reached again");
+    let back = machine.console("machined: generation 2: no IPv4 gateway is responding", 420)?;
+    ensure!(back.contains("reverted to config generation 1"), "{back}");
+    let deadline = Deadline::new(120, "the machine to be reachable again");
     let history = loop {
         match machinectl(home, &["config", "history", "-n", &node], 60) {
             Ok(history) => break history,

@@ -1,5 +1,5 @@
-//! A cluster in a company: images from a registry with its own authority that wants a password, and rules for what pods may
-//! do and what is written down.
+//! Tests a typical corporate setup: a registry with a private CA and a password, Pod Security
+//! admission, and an audit policy.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -12,7 +12,7 @@ use qemu_tests::{
     restore_ready_cluster, reusable_control_plane,
 };
 
-/// Where the machine finds the registry.
+/// The address at which the machine reaches the registry.
 const AT: &str = "10.0.2.100:5000";
 
 const SETTINGS: &str = "    auditPolicy: |
@@ -97,7 +97,7 @@ fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
         "{:#}",
         refused
             .err()
-            .context("a pod on the host's network was taken")?
+            .context("a pod with hostNetwork was admitted")?
     );
     ensure!(why.contains("violates PodSecurity"), "{why}");
     apply(home, &kubeconfig, "pod.yaml", &pod("restartPolicy: Always"))?;
@@ -119,7 +119,7 @@ fn pods_run_from_a_registry_that_knows_its_nodes() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A container that somebody brings sees the machine and has its programs.
+/// Checks that a `kubectl debug` container can see the host and run the host's binaries.
 fn look_inside(kubeconfig: &Path, image: &str) -> anyhow::Result<()> {
     let image = format!("--image={image}");
     let place = ["-n", "kube-system"];
@@ -140,13 +140,13 @@ fn look_inside(kubeconfig: &Path, image: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The unit that copies etcd's data has done it, and the copy is proven.
+/// Waits until the backup unit has taken an etcd backup and verified it.
 fn copied(home: &Path, node: &str) -> anyhow::Result<()> {
-    let deadline = Deadline::new(600, "a copy of etcd's data");
+    let deadline = Deadline::new(600, "a verified etcd backup");
     loop {
         let list = ["etcd", "backups", "-n", node, "-o", "json"];
         let listed: serde_json::Value = serde_json::from_str(&machinectl(home, &list, 60)?)?;
-        let backups = listed["backups"].as_array().context("no list")?;
+        let backups = listed["backups"].as_array().context("the output has no backup list")?;
         if backups.iter().any(|copy| copy["proven"].is_string()) {
             return Ok(());
         }
@@ -155,7 +155,7 @@ fn copied(home: &Path, node: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Secrets are written with another key, and what was written before is read all the while.
+/// Rotates the encryption key for Secrets. Existing Secrets must stay readable at every step.
 fn another_key(home: &Path, kubeconfig: &Path, node: &str, demo: &Path) -> anyhow::Result<()> {
     let config = demo.join("cp1.yaml").display().to_string();
     let demo = demo.display().to_string();
@@ -173,7 +173,7 @@ fn another_key(home: &Path, kubeconfig: &Path, node: &str, demo: &Path) -> anyho
         ensure!(keys.contains(&format!("\n{told}EncryptionKey: ")), "{told}");
         let server =
             "get pod -n kube-system kube-apiserver-cp1 -o jsonpath={.spec.containers[0].command}";
-        // The cluster hears of a static pod from kubelet, after the pod itself answers.
+        // The kubelet updates a static pod's mirror pod only after the pod has started to respond.
         let heard = Deadline::new(120, "the API server's new arguments");
         loop {
             let command = kubectl(kubeconfig, &server.split(' ').collect::<Vec<_>>(), 120)?;

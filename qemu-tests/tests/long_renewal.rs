@@ -1,5 +1,6 @@
-//! A control plane from before there were releases gets today's system from a medium, which also has its config and could install it anew.
-//! The power goes in the middle, and its cluster goes on.
+//! Tests a reinstall that keeps data, on a control plane that was installed before releases
+//! existed. The installer image also contains the machine's config, so it could do a fresh install
+//! instead. The power is cut during the reinstall, and the cluster must survive.
 
 use std::path::Path;
 
@@ -61,10 +62,10 @@ fn an_earlier_disk_is_renewed_and_its_cluster_goes_on() -> anyhow::Result<()> {
     };
 
     let machine = Machine::boot(&image, &shop, &spec)?;
-    machine.console("is being renewed: copying", 300)?;
+    machine.console("is being reinstalled: copying", 300)?;
     machine.cut_power();
     let mut machine = Machine::boot(&image, &shop, &spec)?;
-    machine.console("is renewed, and the machine restarts", 400)?;
+    machine.console("has been reinstalled; the machine will reboot", 400)?;
     machine.ended(120)?;
 
     spec.server = Some(Server {
@@ -72,7 +73,7 @@ fn an_earlier_disk_is_renewed_and_its_cluster_goes_on() -> anyhow::Result<()> {
         ..Server::default()
     });
     let machine = Machine::boot(&image, &shop, &spec)?;
-    machine.console("cp1 serves the machine API, generation 2", 300)?;
+    machine.console("cp1 is serving the machine API with config generation 2", 300)?;
     let node = format!("cp1={}", machine.api);
     settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;

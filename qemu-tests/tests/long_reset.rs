@@ -1,4 +1,5 @@
-//! A server is reset, loses its power while it wipes, and is as a new one afterwards: another cluster takes it.
+//! Tests that a server that loses power while a reset wipes it still ends up like a new machine,
+//! and can be used for another cluster.
 
 use anyhow::ensure;
 use qemu_tests::{
@@ -6,7 +7,7 @@ use qemu_tests::{
     machinectl_fails, put,
 };
 
-/// Its member has a disk of its own, and its kernel arguments.
+/// A dedicated etcd disk and a kernel argument. The reset must remove both.
 const SETTINGS: &str = "machine:
   kernelArguments: [hugepages=4]
   volumes: [{name: etcd, disk: {serial: data}, mountPath: /var/lib/etcd}]
@@ -15,7 +16,7 @@ const SETTINGS: &str = "machine:
 const LEFTOVER: &str =
     "/sys/firmware/efi/efivars/LoaderConfigTimeout-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
-/// A reset that is called off after its last write.
+/// Starts a reset and cancels it after its last write.
 const TAKEN_BACK: &str = "named() { blkid --probe /dev/machined/state | grep -q \"PART_ENTRY_NAME=.$1. \"; } \
     && echo {} >/run/machined/reset-order && systemctl start machined-reset@start && named state-reset \
     && systemctl start machined-reset@stay && named state";
@@ -76,7 +77,7 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
         &["reset", "-n", &node, "--disk", "other", "--yes"],
         60,
     )?;
-    for why in ["last member", "no disk has the serial", "boot partition"] {
+    for why in ["last etcd member", "no disk has the serial", "boot partition"] {
         ensure!(refused.stderr.contains(why), "{}", refused.stderr);
     }
     machine.sh("blockdev --setrw /dev/machined/esp", 30)?;
@@ -85,7 +86,7 @@ fn a_machine_that_was_reset_joins_another_cluster() -> anyhow::Result<()> {
     ensure!(
         listed
             .lines()
-            .any(|line| line.contains("loses all of") && line.contains("serial data")),
+            .any(|line| line.contains("loses all data on") && line.contains("serial data")),
         "{listed}"
     );
     machine.ended(120)?;

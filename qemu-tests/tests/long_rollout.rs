@@ -1,5 +1,5 @@
-//! A booted cluster goes to the next version by itself, with real slots and a real boot loader. A release that does not start stops it,
-//! and is not begun again unasked.
+//! Tests a rollout on a booted cluster, with real A/B slots and a real boot loader. A release that
+//! fails to boot stops the rollout, and that version is not tried again without `--retry`.
 
 use anyhow::ensure;
 use qemu_tests::{Afterwards, Image, UPGRADED, Workshop, machinectl, machinectl_fails, release};
@@ -28,13 +28,13 @@ fn a_rollout_stops_at_a_release_that_does_not_start_and_goes_through_with_a_good
     let (bad, good) = (release("no-usr")?, release("0.0.1")?);
     let stopped = machinectl_fails(home, &["rollout", "start", &bad, "--wait"], UPGRADED)?.stdout;
     ensure!(
-        stopped.contains("0 of 2 done; stopped: cp1: it went back to 0.0.0: it did not start"),
+        stopped.contains("0 of 2 machines done; stopped: cp1: the machine rolled back to version 0.0.0: the new version failed to boot"),
         "{stopped}"
     );
     machinectl(home, &["rollout", "abort"], 120)?;
     let refused = machinectl_fails(home, &["rollout", "start", &good], 300)?.stderr;
     ensure!(
-        refused.contains("cp1: version 0.0.1 has fallen back there"),
+        refused.contains("cp1: an earlier upgrade to version 0.0.1 was rolled back"),
         "{refused}"
     );
 
@@ -44,7 +44,7 @@ fn a_rollout_stops_at_a_release_that_does_not_start_and_goes_through_with_a_good
         UPGRADED,
     )?;
     ensure!(
-        done.ends_with("rollout of 0.0.1: 2 of 2 done; done\n"),
+        done.ends_with("rollout of 0.0.1: 2 of 2 machines done; done\n"),
         "{done}"
     );
     let versions = machinectl(home, &["status", "-o", "json"], 120)?;

@@ -1,4 +1,4 @@
-//! A cluster that is restored from a snapshot is as usable as a newly bootstrapped one.
+//! Tests that a cluster restored from a QEMU snapshot is as usable as a newly bootstrapped cluster.
 
 use std::time::SystemTime;
 

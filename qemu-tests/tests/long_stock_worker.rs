@@ -1,5 +1,5 @@
-//! A cluster whose programs come from a registry, through a mirror, and a worker that has no agent: stock kubeadm
-//! joins it by the command that `machinectl` prints.
+//! Tests a cluster that pulls its components from a registry through a mirror, and a worker without
+//! the agent. Stock kubeadm joins the worker with the command that `machinectl` prints.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use qemu_tests::{
     gen_config_to_boot, kubectl, machinectl, peer, put, run, settled,
 };
 
-/// A registry that only the mirror knows.
+/// An image prefix that is reachable only through the mirror.
 const PREFIX: &str = "registry.example/k8s";
 
 #[test]
@@ -34,7 +34,7 @@ fn a_stock_worker_joins_a_cluster_from_a_registry() -> anyhow::Result<()> {
     let node = format!("cp1={}", control_plane.api);
     let config = demo.join("cp1.yaml").display().to_string();
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
-    control_plane.console("cp1 serves the machine API, generation 1", 120)?;
+    control_plane.console("cp1 is serving the machine API with config generation 1", 120)?;
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     let mut worker = stock_worker(&image, &shop, spec("w1"))?;
     settled(home, &node)?;
@@ -46,7 +46,7 @@ fn a_stock_worker_joins_a_cluster_from_a_registry() -> anyhow::Result<()> {
 
     let print = ["token", "create", "-n", &node, "--print-join-command"];
     let command = machinectl(home, &print, 60)?;
-    // Of all checks one is left out: the image has no file of its kernel's settings.
+    // Skip one preflight check, because the image does not include its kernel config file.
     let join = format!(
         "PATH=/run/bench:/usr/lib/kubernetes/bin:$PATH {} --node-name w1 --ignore-preflight-errors=SystemVerification",
         command.trim()
@@ -59,7 +59,8 @@ fn a_stock_worker_joins_a_cluster_from_a_registry() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A control plane with the registry in its config, and a network that other nodes can be part of.
+/// Generates a control plane config with the registry mirror and a pod network that nodes without
+/// the agent can join.
 fn documents(home: &Path, registry: &Registry, cp1: &Spec) -> anyhow::Result<PathBuf> {
     let words = "--name demo --endpoint 10.5.0.11:6443 --control-planes cp1 --cert-sans 127.0.0.1 \
                  --node-subnets 10.5.0.0/24 --allow-scheduling-on-control-planes --network-addon none";
@@ -95,13 +96,14 @@ fn documents(home: &Path, registry: &Registry, cp1: &Spec) -> anyhow::Result<Pat
     let whole = with_registry.replacen("networkAddon:\n    type: none\n", &manifests, 1);
     ensure!(
         with_registry != text && whole != with_registry,
-        "the config has changed its shape: {text}"
+        "cannot patch the generated config, because its layout has changed: {text}"
     );
     put(&config, &whole)?;
     Ok(demo)
 }
 
-/// The node image without its agent is a machine with containerd, a kubelet and nothing set up.
+/// Boots the node image with the agent masked, which leaves an unconfigured machine with containerd
+/// and a kubelet.
 fn stock_worker(image: &Image, shop: &Workshop, spec: Spec) -> anyhow::Result<Machine> {
     let disk = shop.path().join("kubeadm.erofs");
     let kubernetes = std::env::var("KUBERNETES_BINARIES")?;
@@ -146,14 +148,14 @@ fn stock_worker(image: &Image, shop: &Workshop, spec: Spec) -> anyhow::Result<Ma
 
 fn ready(kubeconfig: &Path, node: &str) -> anyhow::Result<()> {
     let node = format!("node/{node}");
-    // kubeadm's part may end before kubelet has registered the node.
+    // kubeadm may exit before the kubelet has registered the node.
     for state in ["--for=create", "--for=condition=Ready"] {
         kubectl(kubeconfig, &["wait", state, &node, "--timeout=-1s"], 600)?;
     }
     Ok(())
 }
 
-/// One on each node, which finds the other by its name.
+/// Runs a pod on each node, and checks that each pod reaches the other by its service name.
 fn workloads_run_by_tag_and_by_digest(
     home: &Path,
     kubeconfig: &Path,
@@ -180,7 +182,7 @@ fn workloads_run_by_tag_and_by_digest(
     for (from, to, node) in [("one", "other", "w1"), ("other", "one", "cp1")] {
         let name = format!("{to}.default.svc.cluster.local");
         let ask = ["exec", from, "--", "/usr/bin/busybox", "nc", &name, "80"];
-        let answered = Deadline::new(120, format!("{from} to find {to} by its name"));
+        let answered = Deadline::new(120, format!("{from} to reach {to} by its service name"));
         loop {
             match kubectl(kubeconfig, &ask, 60) {
                 Ok(said) if said.trim() == format!("from {node}") => break,
@@ -192,7 +194,7 @@ fn workloads_run_by_tag_and_by_digest(
     Ok(())
 }
 
-/// Every container of the cluster came from the registry.
+/// Checks that every pod in the cluster runs an image from the registry.
 fn nothing_runs_from_elsewhere(kubeconfig: &Path) -> anyhow::Result<()> {
     let columns = "jsonpath={range .items[*]}{.metadata.name} {.spec.containers[0].image} \
                    {.status.containerStatuses[0].ready}{\"\\n\"}{end}";

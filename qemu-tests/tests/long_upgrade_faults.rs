@@ -1,4 +1,4 @@
-//! What goes wrong with another version of the system, and with the site around it, costs no machine.
+//! Tests that a machine survives broken releases, and faults in its environment during an upgrade.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -9,26 +9,29 @@ use qemu_tests::{
     upgradable, upgrade,
 };
 
-/// Somebody has used the boot loader's partition for something else.
+/// Fills the boot partition with an unrelated file.
 const FULL: &str = "mkdir -p /run/look && mount /dev/machined/esp /run/look && \
     { dd if=/dev/zero of=/run/look/photos bs=1M; umount /run/look; } 2>&1";
 const ROOM: &str = "mount /dev/machined/esp /run/look && rm /run/look/photos && umount /run/look";
 
-/// What another system's installer has left in the firmware: the boot loader would start what it names, good or not.
+/// Sets a default boot entry in an EFI variable, as another OS's installer might. The boot loader
+/// would start the matching entry even if that entry has failed.
 const LEFTOVER: &str = "v=/sys/firmware/efi/efivars/LoaderEntryDefault-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f; \
     printf '\\7\\0\\0\\0m\\0a\\0c\\0h\\0i\\0n\\0e\\0d\\0-\\0*\\0\\0\\0' >$v && test -s $v";
 
-/// As a power cut in the trial, once that has counted this start itself, in place of the boot loader.
+/// Returns a command that simulates a power cut during a trial boot. It waits until the trial
+/// record has counted this boot, and so has taken over the counting from the boot loader.
 fn cut(start: u8) -> String {
     format!(
         "until grep -qs '\"starts\":{start}' /var/lib/machined/trial; do sleep 0.2; done; echo b >/proc/sysrq-trigger"
     )
 }
 
-/// The serial numbers of the disks that boot loader, state and etcd's data are taken from.
+/// Prints the serial numbers of the disks that hold the boot, etcd and state partitions.
 const DISKS: &str = "for p in esp etcd state; do p=$(readlink -f /dev/machined/$p); cat /sys/class/block/${p##*/}/../device/serial; done";
 
-/// Another disk that the same version was installed on: all partitions have the same names, and those of `/usr` the same ids.
+/// Creates a second disk with the same version installed. All its partitions have the same names,
+/// and the `/usr` partitions also have the same IDs.
 fn installed_too(image: &Image, home: &Path) -> anyhow::Result<PathBuf> {
     const MAKE: &str = r#"cd "$INTO" && cp --sparse=always "$IMAGE/disk.raw" twin.raw && truncate -s 12G twin.raw &&
         sfdisk -q --relocate gpt-bak-std twin.raw &&
@@ -42,7 +45,8 @@ fn installed_too(image: &Image, home: &Path) -> anyhow::Result<PathBuf> {
     Ok(home.join("twin.qcow2"))
 }
 
-/// From the last answer of this boot to the first of the next one.
+/// Runs an operation that reboots the machine. Returns the time from the last response of this boot
+/// to the first response of the next boot.
 fn away(
     home: &Path,
     node: &str,
@@ -97,17 +101,18 @@ fn a_machine_comes_back_from_each_fault() -> anyhow::Result<()> {
     machine.sh(FULL, 300)?;
     let good = release("0.0.1")?;
     let refused = machinectl_fails(home, &["upgrade", &good, "-n", &node], UPGRADED)?;
-    let told = "the boot loader's partition has";
+    let told = "MB free, but the kernel image needs";
     ensure!(refused.stderr.contains(told), "{}", refused.stderr);
     machine.sh(ROOM, 60)?;
     machine.sh(LEFTOVER, 30)?;
 
     for name in ["damaged", "emergency"] {
-        comes_back(home, &node, name, "0.0.0", "it did not start")?;
+        comes_back(home, &node, name, "0.0.0", "the new version failed to boot")?;
     }
-    // Three in a row, the second of which goes back: to a version that an upgrade has brought, on the other half of the disk.
+    // Three upgrades in a row. The second rolls back to a version that was itself installed by an
+    // upgrade, in the other slot.
     upgrade(home, &node, "0.0.1")?;
-    comes_back(home, &node, "half", "0.0.1", "it did not start")?;
+    comes_back(home, &node, "half", "0.0.1", "the new version failed to boot")?;
     upgrade(home, &node, "0.0.2")?;
     machine.cut_power();
     shop.done();
@@ -119,11 +124,11 @@ fn a_machine_comes_back_from_what_stops_or_lacks_its_agent() -> anyhow::Result<(
     let (image, shop) = (Image::from_env()?, Workshop::new("upgrade-stops")?);
     let (machine, node, _) = upgradable(&image, &shop, Server::default())?;
     for (name, why) in [
-        ("panic", "it did not start"),
-        ("hang", "it did not start"),
+        ("panic", "the new version failed to boot"),
+        ("hang", "the new version failed to boot"),
         (
             "no-agent",
-            "containerd.service, machined.service do not run",
+            "these systemd units are not running: containerd.service, machined.service",
         ),
     ] {
         comes_back(shop.path(), &node, name, "0.0.0", why)?;
@@ -136,7 +141,7 @@ fn a_machine_comes_back_from_what_stops_or_lacks_its_agent() -> anyhow::Result<(
 fn comes_back(home: &Path, node: &str, name: &str, to: &str, why: &str) -> anyhow::Result<()> {
     let bad = release(name)?;
     let left = machinectl_fails(home, &["upgrade", &bad, "-n", node], UPGRADED)?;
-    let told = format!("went back to version {to}: {why}");
+    let told = format!("rolled back to version {to}: {why}");
     ensure!(left.stderr.contains(&told), "{name}: {}", left.stderr);
     Ok(())
 }
@@ -148,7 +153,8 @@ fn power_cuts_are_no_fault_and_versions_follow_each_other() -> anyhow::Result<()
     let (mut machine, node, _) = upgradable(&image, &shop, Server::default())?;
     std::thread::scope(|scope| {
         let asked = scope.spawn(|| upgrade(home, &node, "0.0.1"));
-        // The order itself restarts it, and then the power goes three times while the version proves itself.
+        // The upgrade itself reboots the machine. The power is then cut three times during the
+        // health checks.
         machine.restarts_by("true", UPGRADED)?;
         for start in 1..=3 {
             machine.restarts_by(&cut(start), UPGRADED)?;
@@ -159,10 +165,10 @@ fn power_cuts_are_no_fault_and_versions_follow_each_other() -> anyhow::Result<()
     let reboot = ["reboot", "-n", &node];
     let rebooted = away(home, &node, || machinectl(home, &reboot, 60).map(drop))?;
     let ratio = upgraded.as_secs_f64() / rebooted.as_secs_f64();
-    eprintln!("away for {upgraded:.0?} by an upgrade and {rebooted:.0?} by a reboot: {ratio:.2}");
+    eprintln!("downtime: {upgraded:.0?} for an upgrade, {rebooted:.0?} for a reboot, ratio {ratio:.2}");
     let back = machinectl(home, &["rollback", "-n", &node], UPGRADED)?;
-    ensure!(back.contains("and well"), "{back}");
-    machine.console("version 0.0.1 has proved itself", 10)?;
+    ensure!(back.contains("healthy on version"), "{back}");
+    machine.console("version 0.0.1 passed its health checks", 10)?;
     machine.cut_power();
     shop.done();
     Ok(())

@@ -1,13 +1,15 @@
-//! A network as racks have it: a VLAN on two cards that are one by LACP, with a way out of its own, and a card in a routing domain of
-//! its own; a card that shows twice, one that DHCP tells its MTU, what a routing daemon sets, and a collector of logs that is found
-//! late. The partner is in the same machine, behind cables of its own.
+//! Tests data center networking: a VLAN with its own routing table on an LACP bond of two NICs, and
+//! a NIC in a VRF. It also covers a failover NIC that appears twice, an MTU from DHCP, routes from
+//! a routing daemon, and a syslog server whose name resolves late.
+//!
+//! The link partner is a network namespace in the same machine, connected by veth pairs.
 
 use std::path::Path;
 
 use anyhow::ensure;
 use qemu_tests::{Deadline, Image, Lan, Machine, Workshop, lone_control_plane, machinectl, put};
 
-/// Another computer with the same bond and VLAN, which answers on it.
+/// Sets up the link partner, which has the same bond and VLAN and accepts TCP connections.
 const PARTNER: &str = "(set -e
 ip netns add partner
 for n in 7 8 9; do ip link add en$n type veth peer name en$n netns partner; done
@@ -77,7 +79,7 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
     let bonded = plain.replacen(hostname, &format!("{hostname}{network}"), 1);
     let node = format!("cp1={}", machine.api);
     apply(home, &node, &bonded)?;
-    machine.console("cp1 serves the machine API, generation 1", 60)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 60)?;
 
     heard(&mut machine)?;
     let bond = machine.sh("cat /proc/net/bonding/bond0", 30)?;
@@ -87,7 +89,7 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
     heard(&mut machine)?;
 
     one_card_of_two(&mut machine)?;
-    let deadline = Deadline::new(120, "the MTU that DHCP tells");
+    let deadline = Deadline::new(120, "the MTU from DHCP");
     while !machine
         .sh("cat /sys/class/net/en5/mtu", 30)?
         .contains("1400")
@@ -96,7 +98,8 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
 
-    // The bond is made anew, and what it carries with it. What others have set on a card whose file changes stays.
+    // This change recreates the bond and its VLAN. Routes and addresses that other programs have
+    // added to a NIC must survive a change of that NIC's network file.
     machine.sh(FOREIGN, 30)?;
     let authority = machine.sh("cat /etc/kubernetes/pki/ca.crt", 30)?;
     let syslog = format!(
@@ -108,7 +111,7 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
         .replace("[198.18.9.2/24]", "[198.18.9.2/24, 198.18.9.3/24]")
         .replacen(hostname, &syslog, 1);
     apply(home, &node, &logged)?;
-    let deadline = Deadline::new(120, "the bond to be made anew");
+    let deadline = Deadline::new(120, "the bond to be recreated");
     while !machine
         .sh("cat /proc/net/bonding/bond0 || true", 30)?
         .contains("rate: slow")
@@ -117,7 +120,7 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
     heard(&mut machine)?;
-    let deadline = Deadline::new(60, "the card's second address");
+    let deadline = Deadline::new(60, "the NIC's second address");
     while !machine
         .sh("ip -color=never -brief address", 30)?
         .contains("198.18.9.3/24")
@@ -135,7 +138,7 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
     logs_of_before(home, &mut machine, &node, &logged)?;
 
     apply(home, &node, &plain)?;
-    let deadline = Deadline::new(120, "the bond to go");
+    let deadline = Deadline::new(120, "the bond to be removed");
     while machine.sh("ls /sys/class/net", 30)?.contains("bond0") {
         deadline.left()?;
         std::thread::sleep(std::time::Duration::from_secs(1));
@@ -147,16 +150,17 @@ fn a_vlan_on_a_bond_carries_while_one_cable_is_left_and_goes_with_its_entry() ->
     Ok(())
 }
 
-/// As a routing daemon and keepalived do it.
+/// Adds a route and an address, as a routing daemon and keepalived would.
 const FOREIGN: &str = "set -e
 card=$(ip -color=never -brief address | grep 198.18.9.2/ | cut -d' ' -f1)
 ip nexthop add id 77 via 198.18.9.9 dev $card proto 196
 ip route add 198.18.10.0/24 nhid 77 proto 196
 ip address add 198.18.9.200/32 dev $card";
 
-/// The kernel itself uses the second one, which has the same hardware address.
+/// Checks that only one of the failover NIC's two interfaces gets the address. The kernel itself
+/// manages the second interface, which has the same MAC address.
 fn one_card_of_two(machine: &mut Machine) -> anyhow::Result<()> {
-    let deadline = Deadline::new(60, "the address of a card that shows twice");
+    let deadline = Deadline::new(60, "the failover NIC's address");
     loop {
         let all = machine.sh(
             "ip -color=never -brief address; ip -color=never -brief link",
@@ -165,7 +169,7 @@ fn one_card_of_two(machine: &mut Machine) -> anyhow::Result<()> {
         match all.matches("198.18.9.2/24").count() {
             0 => deadline.left()?,
             1 => break,
-            _ => anyhow::bail!("both have it: {all}"),
+            _ => anyhow::bail!("both interfaces have the address: {all}"),
         };
     }
     let behind = "for card in /sys/class/net/*/master/device; do \
@@ -175,7 +179,8 @@ fn one_card_of_two(machine: &mut Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Nobody knows the collector's name at first, and the machine says so. What was logged until then comes all the same, in lines.
+/// The syslog server's name does not resolve at first, and the machine must report that. Once it
+/// resolves, the earlier messages must be delivered, one per line.
 fn logs_of_before(
     home: &Path,
     machine: &mut Machine,
@@ -207,7 +212,7 @@ fn heard(machine: &mut Machine) -> anyhow::Result<()> {
 }
 
 fn answers(machine: &mut Machine, at: &str) -> anyhow::Result<()> {
-    let deadline = Deadline::new(180, format!("an answer of {at}"));
+    let deadline = Deadline::new(180, format!("a response from {at}"));
     let ask = format!("socat -T 3 - TCP:{at},connect-timeout=3 </dev/null || true");
     while !machine.sh(&ask, 60)?.contains("heard") {
         deadline.left()?;
@@ -215,7 +220,8 @@ fn answers(machine: &mut Machine, at: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What is from the VLAN's address has its own table, and only who is in the routing domain sees its card.
+/// Checks that traffic from the VLAN's address uses its own routing table, and that the VRF's NIC
+/// is used only from inside the VRF.
 fn ways(machine: &mut Machine) -> anyhow::Result<()> {
     answers(machine, "203.0.113.1:7777,so-bindtodevice=tenant")?;
     for (route, by) in [

@@ -1,4 +1,5 @@
-//! Volumes from outside a cluster, by NFS and iSCSI: a pod writes to both, its machine reboots, and it finds what it wrote.
+//! Tests NFS and iSCSI volumes from outside the cluster. A pod writes to both, and must find its
+//! data again after the machine reboots.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ metadata: {name: disk}
 spec: {accessModes: [ReadWriteOnce], storageClassName: outside, volumeName: disk, resources: {requests: {storage: 1Gi}}}
 ";
 
-/// Writes a line to both at each start.
+/// Appends a line to a file on each volume whenever the pod starts.
 const WRITER: &str = "busybox date >>/files/starts; busybox date >>/disk/starts; busybox wc -l /files/starts /disk/starts; \
                       busybox sync; exec busybox sleep 99999";
 
@@ -79,7 +80,7 @@ fn a_machine_comes_back_to_volumes_from_outside() -> anyhow::Result<()> {
         let rollout = ["rollout", "status", "statefulset/writer", "--timeout=0"];
         kubectl(kubeconfig, &rollout, 400)?;
         let both = ["files", "disk"].map(|place| format!("{times} /{place}/starts"));
-        let wrote = Deadline::new(120, "the pod to have written");
+        let wrote = Deadline::new(120, "the pod to write to both volumes");
         loop {
             let said = kubectl(kubeconfig, &["logs", "writer-0"], 120)?;
             let lines: Vec<_> = said.lines().map(str::trim).collect();
@@ -92,16 +93,16 @@ fn a_machine_comes_back_to_volumes_from_outside() -> anyhow::Result<()> {
     };
     written(&kubeconfig, "1")?;
     let seen = std::fs::read_to_string(storage.export.join("starts"))?;
-    ensure!(seen.lines().count() == 1, "the server has {seen:?}");
+    ensure!(seen.lines().count() == 1, "unexpected content on the NFS server: {seen:?}");
 
-    // Who goes down leaves both before its network goes.
+    // On shutdown, the machine must unmount both volumes before its network goes down.
     machinectl(home, &["reboot", "-n", &node], 60)?;
     machine.ended(300)?;
     let console = std::fs::read_to_string(home.join("cp1.serial.log"))?;
-    ensure!(!console.contains("cannot start"), "see its console");
+    ensure!(!console.contains("cannot start"), "the machine could not start a unit: see cp1.serial.log");
     let machine = Machine::boot(&image, &shop, &spec)?;
     let node = format!("cp1={}", machine.api);
-    machine.console("cp1 serves the machine API", 120)?;
+    machine.console("cp1 is serving the machine API", 120)?;
     settled(home, &node)?;
     let kubeconfig = ready_kubeconfig(home, &machine, &node).context("after the reboot")?;
     written(&kubeconfig, "2")?;

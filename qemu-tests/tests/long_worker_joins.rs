@@ -1,7 +1,9 @@
-//! A second machine joins as a worker: enrolled before there is a cluster to join,
-//! it serves its own API at once, waits, joins, and carries pods that machines on
-//! both sides can reach. Its kubelet serves with a certificate that the control plane approved. Then it is rebooted: what can run elsewhere leaves first, and
-//! it comes back by itself. At last it is reset, and its node goes.
+//! Tests the life cycle of a worker. It is enrolled before the cluster exists, serves its machine
+//! API immediately, and joins once the control plane is up. Pods on the two machines can reach each
+//! other, and its kubelet serves with a certificate that the control plane approved.
+//!
+//! The worker is then rebooted: it is drained first, and rejoins automatically. Finally it is
+//! reset, which deletes its Node.
 
 use std::path::Path;
 
@@ -32,14 +34,14 @@ fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
     let (cp1, w1) = (spec("cp1")?, spec("w1")?);
     let mut worker = Machine::boot(&image, &shop, &w1)?;
     let w1_node = enrol(home, &demo, &worker, &w1, "10.5.0.12")?;
-    // There is no cluster: the worker says what it waits for, to whoever asks.
-    worker.console("w1 serves the machine API, generation 1", 120)?;
+    // There is no cluster yet, but the worker already responds to status requests.
+    worker.console("w1 is serving the machine API with config generation 1", 120)?;
     let status = machinectl(home, &["status", "-n", &w1_node, "-o", "json"], 60)?;
     ensure!(status.contains("worker"), "{status}");
 
     let control_plane = Machine::boot(&image, &shop, &cp1)?;
     let cp1_node = enrol(home, &demo, &control_plane, &cp1, "10.5.0.11")?;
-    control_plane.console("cp1 serves the machine API, generation 1", 120)?;
+    control_plane.console("cp1 is serving the machine API with config generation 1", 120)?;
     machinectl(home, &["bootstrap", "-n", &cp1_node, "--wait"], 1200)?;
     let kubeconfig = home.join("kubeconfig");
     let path = kubeconfig.display().to_string();
@@ -59,12 +61,13 @@ fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
         "--timeout=-1s",
     ];
     kubectl(&kubeconfig, &ready, 90)?;
-    // What the worker shows by now was signed by the control plane.
+    // The worker's machine API certificate is now signed by the control plane.
     let signed = Deadline::new(120, "the control plane to sign the worker's key");
     while !machinectl(home, &["events", "-n", &cp1_node], 60)?.contains("PURPOSE_MACHINE_API") {
         signed.left()?;
     }
-    // So was its kubelet's: nobody spent a token, which lives but a day.
+    // So is its kubelet's certificate: no bootstrap token was used, because tokens expire after a
+    // day.
     let asked = ["get", "csr", "-o", "jsonpath={.items[*].spec.username}"];
     let asked = kubectl(&kubeconfig, &asked, 60)?;
     ensure!(!asked.contains("system:bootstrap"), "{asked}");
@@ -83,21 +86,22 @@ fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
         "jsonpath={.items[*].spec.nodeName}",
     ];
     let at = kubectl(&kubeconfig, &place, 60)?;
-    ensure!(at == "w1", "it roams at {at:?} already");
+    ensure!(at == "w1", "the pod should start on w1, but is on {at:?}");
     machinectl(
         home,
         &["reboot", "-n", &w1_node, "--drain-timeout", "4m"],
         60,
     )?;
     worker.ended(900)?;
-    // It runs elsewhere while the machine is away: evicted, not only stopped.
+    // The pod runs on another node while the worker is down, so it was evicted and not just
+    // stopped.
     let rollout = ["rollout", "status", "deployment/roams", "--timeout=0"];
     kubectl(&kubeconfig, &rollout, 200)?;
     let at = kubectl(&kubeconfig, &place, 60)?;
-    ensure!(at == "cp1", "not drained: it is at {at:?}");
+    ensure!(at == "cp1", "the worker was not drained: the pod is on {at:?}");
     let worker = Machine::boot(&image, &shop, &w1)?;
     let w1_node = format!("w1={}", worker.api);
-    worker.console("w1 serves the machine API", 120)?;
+    worker.console("w1 is serving the machine API", 120)?;
     let back = ["status", "-n", &w1_node, "--wait", "--timeout", "10h"];
     machinectl(home, &back, 1200)?;
     let cordoned = ["get", "node", "w1", "-o", "jsonpath={.spec.unschedulable}"];
@@ -110,7 +114,7 @@ fn a_worker_joins_and_comes_back() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A worker may not delete its node: a control plane of the context does.
+/// A worker is not allowed to delete its own Node, so a control plane from the context deletes it.
 fn a_reset_leaves_no_node(home: &Path, kubeconfig: &Path, both: &str) -> anyhow::Result<()> {
     let secrets = home.join("demo/secrets.yaml").display().to_string();
     let context = ["context", "add", "both", "--secrets", &secrets, "-n", both];
@@ -122,8 +126,8 @@ fn a_reset_leaves_no_node(home: &Path, kubeconfig: &Path, both: &str) -> anyhow:
     Ok(())
 }
 
-/// The worker's kubelet asked for a certificate to serve with, the control plane approved it, and without
-/// one kubelet answers nobody.
+/// Checks that the control plane approved the worker kubelet's serving certificate, and that the
+/// kubelet serves. Without a certificate, the kubelet responds to no requests.
 fn its_kubelet_serves_by_the_clusters_authority(kubeconfig: &Path) -> anyhow::Result<()> {
     let columns = "jsonpath={range .items[*]}{.spec.username} {.status.conditions[*].type} \
                    {.status.certificate}{\"\\n\"}{end}";
@@ -134,7 +138,7 @@ fn its_kubelet_serves_by_the_clusters_authority(kubeconfig: &Path) -> anyhow::Re
     while !kubectl(kubeconfig, &asked, 60)?.lines().any(w1) {
         signed.left()?;
     }
-    let serves = Deadline::new(120, "the worker's kubelet to serve with it");
+    let serves = Deadline::new(120, "the worker's kubelet to serve with its certificate");
     let logs = ["logs", "-l", "app=roams", "--tail=1"];
     while let Err(error) = kubectl(kubeconfig, &logs, 60) {
         serves.left().with_context(|| format!("{error:#}"))?;
@@ -142,7 +146,8 @@ fn its_kubelet_serves_by_the_clusters_authority(kubeconfig: &Path) -> anyhow::Re
     Ok(())
 }
 
-/// Hands a machine its config, with its second card's address in it, and a worker's kubelet one word more.
+/// Applies a machine's config, with a static address for its second NIC. For a worker, also enables
+/// `serverTLSBootstrap`.
 fn enrol(
     home: &Path,
     demo: &Path,
@@ -151,7 +156,7 @@ fn enrol(
     address: &str,
 ) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(demo.join(format!("{}.yaml", spec.name)))?;
-    // The first that fits a card counts: the one with an address of its own.
+    // The first entry that matches a NIC applies, so the entry with the static address comes first.
     let cards = format!(
         "machine:\n  network:\n    interfaces:\n      \
          - {{hardwareAddress: \"{}\", addresses: [{address}/24]}}\n      \
@@ -166,7 +171,7 @@ fn enrol(
     };
     let with_cards = text.replacen("machine:\n", &cards, 1);
     let with_cards = with_cards.replacen("machine:\n", serving, 1);
-    ensure!(with_cards != text, "the config has changed its shape");
+    ensure!(with_cards != text, "the generated config has no `machine:` line");
     let path = home.join(format!("{}.yaml", spec.name));
     put(&path, &with_cards)?;
     machine.console("machined: maintenance", 120)?;
@@ -176,7 +181,8 @@ fn enrol(
     Ok(node)
 }
 
-/// One pod a machine, each saying where it is.
+/// A pod on each node that responds with its node's name, a service for those pods, and a
+/// Deployment that prefers w1.
 const WEB: &str = r#"
 apiVersion: apps/v1
 kind: DaemonSet
@@ -214,8 +220,8 @@ metadata: {name: web}
 spec: {clusterIP: 10.96.7.7, selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 "#;
 
-/// After a reboot the cluster believes for a while what was, and kube-proxy may be
-/// a moment behind: everything is asked anew until it holds.
+/// Retries until the pods reach each other. After a reboot, the API reports stale state for a
+/// while, and kube-proxy may lag behind.
 fn pods_reach_each_other(kubeconfig: &Path) -> anyhow::Result<()> {
     let rollout = ["rollout", "status", "daemonset/web", "--timeout=0"];
     kubectl(kubeconfig, &rollout, 400)?;
@@ -237,21 +243,21 @@ fn all_answer(kubeconfig: &Path) -> anyhow::Result<()> {
         .map(|line| line.split_whitespace().collect())
         .collect();
     let [one, other] = pods.as_slice() else {
-        anyhow::bail!("{} pods: {table}", pods.len());
+        anyhow::bail!("expected two pods, found {}: {table}", pods.len());
     };
     for (from, to) in [(one, other), (other, one)] {
         let (&[from, ..], &[_, node, address]) = (from.as_slice(), to.as_slice()) else {
             anyhow::bail!("a pod has no address: {table}");
         };
         let said = ask(kubeconfig, from, &format!("{address}:8080"))?;
-        ensure!(said.contains(&format!("from {node}")), "{said:?} of {to:?}");
+        ensure!(said.contains(&format!("from {node}")), "unexpected response {said:?} from {to:?}");
         let said = ask(kubeconfig, from, "10.96.7.7:80")?;
-        ensure!(said.contains("from "), "the service says {said:?}");
+        ensure!(said.contains("from "), "unexpected response from the service: {said:?}");
     }
     Ok(())
 }
 
-/// Asks from inside a pod.
+/// Connects to `address` from inside a pod, and returns the response.
 fn ask(kubeconfig: &Path, pod: &str, address: &str) -> anyhow::Result<String> {
     let to = format!("TCP:{address},connect-timeout=5");
     let exec = ["exec", pod, "--", "/usr/bin/socat", "-u", &to, "-"];

@@ -1,5 +1,8 @@
-//! Booted machines with Kubernetes 1.35 and etcd 3.6 take a release that has later minors too, keep their own, and are then raised to
-//! 1.37 and 3.7. Their pods see the programs of their minor: kube-proxy says which it is.
+//! Tests minor version upgrades on booted machines. Machines with Kubernetes 1.35 and etcd 3.6
+//! upgrade to a release that also bundles newer minor versions, and keep their current versions. A
+//! rollout then upgrades them to 1.37 and 3.7.
+//!
+//! Pods must see the binaries of the machine's minor version, which is checked in kube-proxy's log.
 
 use std::time::Duration;
 
@@ -31,7 +34,7 @@ impl<'a> Crossing<'a> {
         })
     }
 
-    /// Orders it and waits, for so long a machine.
+    /// Starts a rollout and waits for it, for up to `seconds` per machine.
     fn rollout(&self, what: &[&str], seconds: u64) -> anyhow::Result<String> {
         let machines = u64::try_from(self.control_planes.len() + self.workers.len())?;
         let order = [&["rollout", "start"], what, &["--wait"]].concat();
@@ -55,7 +58,8 @@ impl<'a> Crossing<'a> {
 
     fn raise(&self) -> anyhow::Result<()> {
         self.rollout(&["--etcd", "3.7"], UPGRADED)?;
-        // A kubelet keeps its connection, also to an API server that has no etcd.
+        // A kubelet keeps its connection even if that API server's etcd is down. Its lease updates
+        // must not have failed.
         for worker in self.workers {
             let log = self
                 .cluster
@@ -70,7 +74,7 @@ impl<'a> Crossing<'a> {
         self.runs("v1.37.", "3.7.")
     }
 
-    /// What the programs themselves say, on each machine.
+    /// Checks the versions that the components themselves report, on every machine.
     fn runs(&self, kubernetes: &str, etcd: &str) -> anyhow::Result<()> {
         let ask = |at, words: &str| {
             let words: Vec<_> = words.split(' ').collect();
@@ -98,9 +102,9 @@ impl<'a> Crossing<'a> {
     }
 }
 
-/// Asks until the answer has this version.
+/// Polls until the output of `query` contains the version.
 fn says(version: &str, ask: impl Fn() -> anyhow::Result<String>) -> anyhow::Result<()> {
-    let deadline = Deadline::new(600, format!("the program to say {version}"));
+    let deadline = Deadline::new(600, format!("the component to report version {version}"));
     while !ask().is_ok_and(|said| said.contains(version)) {
         deadline.left()?;
         std::thread::sleep(Duration::from_secs(5));
@@ -131,7 +135,8 @@ fn three_control_planes_and_a_worker_cross_them_and_no_request_is_lost() -> anyh
     Ok(())
 }
 
-/// The last part of that alone: the image is the release's own, and new members have its newest etcd.
+/// Runs only the Kubernetes upgrade from the previous test. The machines start on the release's
+/// image, and new etcd members use its newest etcd version.
 #[test]
 fn four_machines_that_begin_on_the_release_are_raised_and_no_request_is_lost() -> anyhow::Result<()>
 {

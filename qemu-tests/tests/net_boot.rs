@@ -1,5 +1,6 @@
-//! A server without a stick: its firmware has the medium from the network and starts only what is signed by a key that it knows.
-//! It installs itself, and starts from its disk under the same rule, also after an upgrade.
+//! Tests a network install with Secure Boot. The firmware downloads the installer image, and boots
+//! only images signed by a key that it trusts. The server installs itself and boots from its disk
+//! with Secure Boot, also after an upgrade.
 
 use std::path::Path;
 
@@ -55,7 +56,7 @@ fn firmware_that_wants_signatures_installs_a_server_from_the_network() -> anyhow
     };
     empty_disk(&home.join("cp1.qcow2"))?;
 
-    // What was written to it is not what was signed.
+    // Adding the config has invalidated the image's signature.
     let machine = Machine::boot(&image, &shop, &with(Some(&own))?)?;
     machine.console("Could not boot image", 300)?;
     machine.cut_power();
@@ -70,17 +71,17 @@ fn firmware_that_wants_signatures_installs_a_server_from_the_network() -> anyhow
     ];
     ensure!(
         run(Path::new("sbsign"), &sign, &[], 60)?.code == 0,
-        "not signed"
+        "sbsign failed"
     );
     let mut machine = Machine::boot(&image, &shop, &with(Some(&own))?)?;
     machine.console(
-        "cp1 is installed on /dev/nvme0n1, and restarts from there",
+        "cp1 is installed on /dev/nvme0n1 and will reboot from that disk",
         900,
     )?;
     machine.ended(120)?;
 
     let mut machine = Machine::boot(&image, &shop, &with(None)?)?;
-    machine.console("cp1 serves the machine API, generation 1", 300)?;
+    machine.console("cp1 is serving the machine API with config generation 1", 300)?;
     let node = format!("cp1={}", machine.api);
     let mut refuses = || {
         let kernel = machine.sh("journalctl --no-pager -k --grep 'secure boot'", 60)?;
@@ -90,9 +91,10 @@ fn firmware_that_wants_signatures_installs_a_server_from_the_network() -> anyhow
     refuses()?;
 
     for (signer, why) in [
-        ("stranger", "starts only what is signed by owner"),
-        // By its name it is the right one: the firmware knows better, and the boot loader goes back.
-        ("owner", "went back to version 0.0.0: it did not start"),
+        ("stranger", "Secure Boot on this machine trusts only owner"),
+        // The signer has the right name but the wrong key. Only the firmware detects that, and the
+        // boot loader falls back to the previous version.
+        ("owner", "rolled back to version 0.0.0: the new version failed to boot"),
     ] {
         let bad = release(&format!("by-{signer}"))?;
         let refused = machinectl_fails(home, &["upgrade", &bad, "-n", &node], UPGRADED)?;

@@ -1,5 +1,5 @@
-//! The virtual IP: whoever asks by it is without an answer for a moment only, whatever becomes of the
-//! machine that holds it, and it is never held by one whose API server is not ready.
+//! Tests virtual IP failover. Whatever happens to the machine that holds the address, clients see
+//! only a brief outage, and a machine whose API server is not ready never holds it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,20 +19,20 @@ fn the_virtual_ip_follows_readiness() -> anyhow::Result<()> {
     cluster.enrol(&ALL)?;
     cluster.bootstrap("cp1", 180)?;
     until_ready(&mut cluster)?;
-    // The first of all, who leads until there are others.
+    // The first machine starts as the etcd leader, because it is the only member.
     led_elsewhere(&mut cluster)?;
     let holder = held(&mut cluster)?;
 
     let asker = Asker::start();
     cluster.node(&holder)?.kill("kube-apiserver")?;
     let after = moved(&mut cluster, &holder)?;
-    asker.end("its API server was killed")?;
+    asker.end("the holder's API server was killed")?;
 
     until_ready(&mut cluster)?;
     let asker = Asker::start();
     cluster.cut_power(&after)?;
     let third = moved(&mut cluster, &after)?;
-    asker.end("its power was cut")?;
+    asker.end("the holder's power was cut")?;
 
     cluster.power_on(&[&after])?;
     until_ready(&mut cluster)?;
@@ -42,14 +42,15 @@ fn the_virtual_ip_follows_readiness() -> anyhow::Result<()> {
     let fourth = moved(&mut cluster, &third)?;
     let faults = gave_up(&mut cluster, &fourth)?;
     cluster.rebooted(&third, 180)?;
-    asker.end("it was told to reboot")?;
+    asker.end("the holder was rebooted")?;
 
     until_ready(&mut cluster)?;
-    // Who comes back does not take it back. It may be given it: an election that lasts, or a busy host, makes the holder unready.
+    // A machine that returns must not preempt the current holder. It may still get the address if
+    // the holder becomes unready, which a long etcd election or a busy host can cause.
     let last = held(&mut cluster)?;
     let given = gave_up(&mut cluster, &fourth)? > faults;
-    ensure!(last != third || given, "{third} took it back");
-    // The agent may go and come: the address stays, and still follows the API server.
+    ensure!(last != third || given, "{third} took the virtual IP back after its reboot");
+    // The virtual IP still follows the API server's readiness while the agent restarts.
     cluster.node(&last)?.kill("machined.service")?;
     cluster.node(&last)?.kill("kube-apiserver")?;
     moved(&mut cluster, &last)?;
@@ -68,12 +69,12 @@ fn gave_up(cluster: &mut Cluster, name: &str) -> anyhow::Result<usize> {
     Ok(log.matches("Entering FAULT STATE").count())
 }
 
-/// The one holder.
+/// Waits until exactly one machine holds the virtual IP, and returns its name.
 fn held(cluster: &mut Cluster) -> anyhow::Result<String> {
     let mut holder = String::new();
     cluster.until(60, "one machine to hold the virtual IP", |cluster, _| {
         let holders = cluster.holders()?;
-        ensure!(holders.len() == 1, "it is held by {holders:?}");
+        ensure!(holders.len() == 1, "the virtual IP is held by {holders:?}");
         holder.clone_from(&holders[0]);
         Ok(())
     })?;
@@ -81,13 +82,13 @@ fn held(cluster: &mut Cluster) -> anyhow::Result<String> {
 }
 
 fn moved(cluster: &mut Cluster, from: &str) -> anyhow::Result<String> {
-    let what = format!("another than {from} to hold the virtual IP");
+    let what = format!("a machine other than {from} to hold the virtual IP");
     let mut holder = String::new();
     cluster.until(60, &what, |cluster, _| {
         let holders = cluster.holders()?;
         ensure!(
             holders.len() == 1 && holders[0] != from,
-            "it is held by {holders:?}"
+            "the virtual IP is held by {holders:?}"
         );
         holder.clone_from(&holders[0]);
         Ok(())
@@ -105,21 +106,23 @@ fn until_ready(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Who holds it and who leads etcd are not lost at once.
+/// Waits until the etcd leader is not the holder of the virtual IP, so that one failure cannot take
+/// out both.
 fn led_elsewhere(cluster: &mut Cluster) -> anyhow::Result<()> {
-    // It is let lead again for a minute after it has handed over.
-    let what = "another to lead etcd than who has the address";
+    // After it has handed over the leadership, the holder is allowed to be the leader again for a
+    // minute.
+    let what = "the etcd leader to differ from the virtual IP's holder";
     cluster.until(180, what, |cluster, deadline| {
         let holder = held(cluster)?;
         let members = cluster.members(&ALL, deadline)?;
         let leader = members.iter().find(|m| m.leader);
-        let leader = leader.context("nobody leads")?;
-        ensure!(leader.name != holder, "{holder} leads, and has the address");
+        let leader = leader.context("etcd has no leader")?;
+        ensure!(leader.name != holder, "{holder} is the etcd leader and holds the virtual IP");
         Ok(())
     })
 }
 
-/// Asks by the virtual IP again and again, each time on a new connection.
+/// Sends requests to the virtual IP in a loop, each on a new connection.
 struct Asker {
     stop: Arc<AtomicBool>,
     thread: std::thread::JoinHandle<Found>,
@@ -138,7 +141,7 @@ impl Asker {
         let told = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let (mut found, mut answered) = (Found::default(), Instant::now());
-            let limit = Deadline::new(60, "an answer by the virtual IP");
+            let limit = Deadline::new(60, "a response through the virtual IP");
             loop {
                 found.asked += 1;
                 let answer = answers();
@@ -148,7 +151,7 @@ impl Asker {
                 } else {
                     found.failed += 1;
                 }
-                // The last question is one that was answered.
+                // Stop only after a successful request, or when the deadline has passed.
                 if told.load(Ordering::Relaxed) && (answer || limit.left().is_err()) {
                     return found;
                 }
@@ -159,14 +162,14 @@ impl Asker {
 
     fn end(self, what: &str) -> anyhow::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
-        let found = self.thread.join().ok().context("the asker ended")?;
+        let found = self.thread.join().ok().context("the prober thread panicked")?;
         eprintln!(
-            "when {what}: {} of {} questions failed, the longest time without an answer was {} ms",
+            "when {what}: {} of {} requests failed, and the longest outage was {} ms",
             found.failed,
             found.asked,
             found.longest.as_millis()
         );
-        ensure!(found.asked > found.failed, "no question was answered");
+        ensure!(found.asked > found.failed, "no request succeeded");
         Ok(())
     }
 }

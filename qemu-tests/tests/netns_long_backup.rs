@@ -1,5 +1,6 @@
-//! Three machines copy etcd's data by themselves, one of them at a time, and another one where that is away. Then all but
-//! one lose their disks: the last copy brings the cluster back, by its name.
+//! Tests scheduled etcd backups on three control planes. Only one machine takes each backup, and
+//! another takes over if that machine is down. All other machines then lose their disks, and the
+//! cluster is recovered from the latest backup, selected by name.
 
 use std::path::Path;
 
@@ -23,11 +24,11 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
     let all = ALL.map(|name| cluster.at(name)).into_iter();
     let all = all.collect::<Result<Vec<_>, _>>()?.join(",");
     let mut first = Value::Null;
-    cluster.until(300, "a copy that is taken by itself", |this, deadline| {
+    cluster.until(300, "a scheduled etcd backup", |this, deadline| {
         let ran = this.ask(&["etcd", "backups", "-n", &all, "-o", "json"], deadline)?;
         let listed: Value = serde_json::from_str(&ran.stdout).context(ran.stderr)?;
-        let backups = listed["backups"].as_array().context("no list")?;
-        ensure!(backups.len() == 1, "there are {}", backups.len());
+        let backups = listed["backups"].as_array().context("the output has no backup list")?;
+        ensure!(backups.len() == 1, "expected one backup, found {}", backups.len());
         first = backups[0].clone();
         Ok(())
     })?;
@@ -45,8 +46,8 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
         health.stdout
     );
 
-    // What comes after the copy is lost with the cluster.
-    cluster.until(60, "a later object", |this, deadline| {
+    // An object created after the backup is lost in the recovery.
+    cluster.until(60, "a namespace to be created after the backup", |this, deadline| {
         let ran = this.kubectl(&["create", "namespace", "later"], deadline)?;
         ensure!(
             ran.code == 0 || ran.stderr.contains("exists"),
@@ -61,7 +62,7 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
         cluster.node(lost)?.wipe_disk()?;
     }
     let at = cluster.at(&holder)?;
-    cluster.until(180, "the recovery to be taken", |this, _| {
+    cluster.until(180, "the recovery request to be accepted", |this, _| {
         let recover = ["etcd", "recover", "--from", &name, "-n", &at];
         this.machinectl(&recover, 60).map(drop)
     })?;
@@ -69,7 +70,7 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
     cluster.power_on(&others)?;
     cluster.enrol(&others)?;
     cluster.until_together(&ALL, 300)?;
-    cluster.until(60, "the cluster of the copy", |this, deadline| {
+    cluster.until(60, "the cluster to have the backup's data", |this, deadline| {
         let ran = this.kubectl(&["get", "namespaces", "-o", "name"], deadline)?;
         let namespaces = ran.stdout;
         ensure!(
@@ -84,7 +85,8 @@ fn a_copy_that_nobody_asked_for_brings_a_lost_cluster_back() -> anyhow::Result<(
     Ok(())
 }
 
-/// A mistake is undone with a copy from before another key: which one it wants is said before, and where nobody listens, after.
+/// Restores a snapshot from before an encryption key rotation. The missing key must be reported
+/// before the restore, and again afterwards if the operator overrides the check.
 #[test]
 fn a_copy_from_before_another_key_asks_for_it() -> anyhow::Result<()> {
     let mut cluster = Cluster::together("netns-copy-key", DOUBLE, &["cp1"])?;
@@ -92,7 +94,7 @@ fn a_copy_from_before_another_key_asks_for_it() -> anyhow::Result<()> {
     let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
     cluster.machinectl(&settled, 300)?;
     let kubectl = |cluster: &Cluster, words: &[&str]| {
-        let ran = cluster.kubectl(words, &Deadline::new(60, "an answer of the API"))?;
+        let ran = cluster.kubectl(words, &Deadline::new(60, "a response from the API server"))?;
         ensure!(ran.code == 0, "kubectl {}: {}", words.join(" "), ran.stderr);
         Ok(ran.stdout)
     };
@@ -125,14 +127,14 @@ fn a_copy_from_before_another_key_asks_for_it() -> anyhow::Result<()> {
     let told = refused.code != 0 && refused.stderr.contains("--read-with");
     ensure!(told, "{}{}", refused.stdout, refused.stderr);
     cluster.machinectl(&[&recover[..], &["--without-key"]].concat(), 60)?;
-    cluster.until(600, "the cause to be named", |this, deadline| {
+    cluster.until(600, "machinectl health to report secrets-locked", |this, deadline| {
         let health = this.ask(&["health", "-n", &at], deadline)?.stdout;
         ensure!(health.contains("secrets-locked"), "{health}");
         Ok(())
     })?;
     cluster.machinectl(&[&rotate[..], &["--read-with", &old]].concat(), 30)?;
     cluster.machinectl(&apply, 60)?;
-    cluster.until(600, "the Secrets of the copy", |this, deadline| {
+    cluster.until(600, "the snapshot's Secrets to be readable", |this, deadline| {
         let ran = this.kubectl(&["get", "secret", "before"], deadline)?;
         ensure!(ran.code == 0, "{}", ran.stderr);
         let health = this.ask(&["health", "-n", &at], deadline)?.stdout;

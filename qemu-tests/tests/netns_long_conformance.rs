@@ -1,4 +1,5 @@
-//! Kubernetes' conformance tests that need no pod to run, on three control planes behind a load balancer.
+//! Runs the Kubernetes conformance tests that need no running pods, on three control planes behind
+//! a load balancer.
 
 use qemu_tests::Workshop;
 use qemu_tests::conformance::{Results, Suite, on_namespaces};

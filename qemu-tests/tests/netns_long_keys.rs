@@ -1,5 +1,6 @@
-//! The key of Kubernetes Secrets is replaced while three control planes serve: at every step each of them reads what any other has
-//! written, and the old key stays until nothing needs it.
+//! Tests a rotation of the encryption key for Secrets on three running control planes. At every
+//! step, each control plane can read what the others wrote, and the old key stays until no Secret
+//! needs it.
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
@@ -21,11 +22,11 @@ fn a_new_key_comes_to_all_before_the_old_one_goes() -> anyhow::Result<()> {
         all_read_all(&cluster, step)?;
     }
 
-    // Said too early: nothing was written anew.
+    // `--rewritten` is premature here: the Secrets have not been re-encrypted.
     rotate(&cluster, &["--rewritten"])?;
     let refused = apply(&cluster)?;
     let words = [
-        "Secrets are still written with",
+        "Secrets are still encrypted with",
         "default/before",
         "replace -f -",
     ];
@@ -71,12 +72,12 @@ fn settled(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 fn kubectl(cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
-    let ran = cluster.kubectl(words, &Deadline::new(60, "an answer of the API"))?;
+    let ran = cluster.kubectl(words, &Deadline::new(60, "a response from the API server"))?;
     ensure!(ran.code == 0, "kubectl {}: {}", words.join(" "), ran.stderr);
     Ok(ran.stdout)
 }
 
-/// Each control plane writes one, and reads those of all.
+/// Creates a Secret through each control plane, and checks that each can read all Secrets.
 fn all_read_all(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let servers: Vec<_> = ALL
         .iter()

@@ -1,7 +1,8 @@
-//! Three control planes join in parallel while agents and members are killed and machines lose their
-//! power, over and over and at random: none of it may cost more than time. `NETNS_SEED` replays a
-//! run's choices, `NETNS_RUNS` says how many runs there are; without either it is one, of choices that are always
-//! the same.
+//! Three control planes join in parallel while agents and etcd members are killed and machines lose
+//! power, repeatedly and at random. The faults may only delay the cluster.
+//!
+//! `NETNS_SEED` replays a run's random choices, and `NETNS_RUNS` sets the number of runs. Without
+//! either, there is one run with a fixed seed.
 
 use std::time::Duration;
 
@@ -12,10 +13,10 @@ use qemu_tests::netns::Cluster;
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
-/// How often something is done to them in a run.
+/// The number of faults injected in each run.
 const BLOWS: u32 = 12;
 
-/// The longest pause between two, in milliseconds.
+/// The longest pause between two faults, in milliseconds.
 const PAUSE: u64 = 5000;
 
 #[test]
@@ -50,7 +51,7 @@ fn run(seed: u64) -> anyhow::Result<()> {
     let at = cluster.at("cp1")?;
     cluster.machinectl(&["bootstrap", "-n", &at], 60)?;
     for _ in 0..BLOWS {
-        // At any moment of what takes them ten to thirty seconds undisturbed.
+        // The faults hit at any point of the join, which takes 10 to 30 seconds without them.
         std::thread::sleep(Duration::from_millis(random.below(PAUSE)));
         let name = ALL[usize::try_from(random.below(3))?];
         match random.below(5) {
@@ -58,7 +59,7 @@ fn run(seed: u64) -> anyhow::Result<()> {
                 cluster.cut_power(name)?;
                 cluster.power_on(&[name])?;
             }
-            // Where there is none yet, nothing happens.
+            // This has no effect if etcd is not running yet.
             2 => cluster.node(name)?.kill("etcd")?,
             _ => cluster.node(name)?.kill("machined.service")?,
         }
@@ -77,9 +78,9 @@ fn run(seed: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Everyone has the same members and the same leader.
+/// Checks that all machines report the same etcd members.
 fn one_cluster(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let deadline = Deadline::new(30, "everyone's word on the members");
+    let deadline = Deadline::new(30, "each machine's etcd member list");
     let mut words = Vec::new();
     for name in ALL {
         let members = cluster.members(&[name], &deadline)?;
@@ -92,7 +93,7 @@ fn one_cluster(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same numbers for the same seed (splitmix64).
+/// A deterministic random number generator (splitmix64).
 struct Random(u64);
 
 impl Random {

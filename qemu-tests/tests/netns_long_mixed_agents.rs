@@ -1,4 +1,5 @@
-//! Rollouts between an earlier agent, which does not seal rollout records, and this one. Both kinds lead each rollout.
+//! Tests rollouts between the current agent and an older agent that does not seal rollout records.
+//! Both agent versions act as leader during each rollout.
 
 use std::path::Path;
 
@@ -39,7 +40,7 @@ fn an_upgrade_from_the_earlier_agent_and_a_downgrade_to_it_both_finish() -> anyh
 fn roll_out(cluster: &mut Cluster, version: &str, options: &[&str]) -> anyhow::Result<()> {
     let release = cluster.release(version, "owner")?;
     cluster.machinectl(&[&["rollout", "start", &release], options].concat(), 120)?;
-    let done = format!("rollout of {version}: 3 of 3 done; done");
+    let done = format!("rollout of {version}: 3 of 3 machines done; done");
     cluster.until(900, &done, |cluster, deadline| {
         cluster.turns_on_what_restarts()?;
         let status = cluster.ask(&["rollout", "status", "--request-timeout", "3s"], deadline)?;

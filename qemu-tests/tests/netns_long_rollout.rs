@@ -1,6 +1,10 @@
-//! Three control planes and two workers go to another version by one order, under requests. The leader stays away, a gate and a budget hold
-//! it, the site loses its power, and a worker that was off gets the release from a control plane that the workstation never gave it to.
-//! Where etcd has machines of its own, those go first, and control planes one at a time without a lock.
+//! Tests a rollout to three control planes and two workers under API requests. The rollout leader
+//! stays down, a gate and a PodDisruptionBudget hold the rollout, and the site loses power. A
+//! worker that was off gets the release from a control plane that did not receive it from the
+//! workstation.
+//!
+//! If the cluster has dedicated etcd machines, they are upgraded first, and the control planes
+//! follow one at a time without the maintenance lock.
 
 use anyhow::ensure;
 use qemu_tests::netns::{Cluster, Load};
@@ -10,7 +14,7 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const SERVING: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
-/// A closed gate, and a pod on w1 that its budget holds there.
+/// A ConfigMap that keeps a gate closed, and a pod on w1 whose PodDisruptionBudget blocks eviction.
 const OBJECTS: &str = "
 apiVersion: v1
 kind: ConfigMap
@@ -71,35 +75,35 @@ fn a_cluster_goes_over_by_one_order_whatever_happens_meanwhile() -> anyhow::Resu
     )?;
     ensure!(
         other.code == 3 && other.stderr.contains("the rollout of 1.1.0 is held"),
-        "a second one began"
+        "a second rollout was not rejected while the first was held"
     );
     cluster.machinectl(&["rollout", "pause", "-n", "cp3"], 60)?;
     cluster.until_kubectl(r#"patch configmap storage -p {"data":{"copies":"whole"}}"#)?;
     cluster.until(120, "all control planes to have the release", |this, _| {
         ensure!(
             SERVING.iter().all(|name| this.keeps_a_release(name)),
-            "one lacks it"
+            "a control plane does not have the release"
         );
         Ok(())
     })?;
-    cluster.until_rollout("0 of 5 done, cp1 is next; paused: by admin", 10)?;
+    cluster.until_rollout("0 of 5 machines done, cp1 is next; paused: requested by admin", 10)?;
 
     control_planes_go_under_requests(&mut cluster)?;
     a_budget_stops_it_and_the_site_loses_its_power(&mut cluster)?;
 
     cluster.power_on(&["w2"])?;
-    cluster.until_rollout("w2 is next; running: cp1: it does not answer", 180)?;
+    cluster.until_rollout("w2 is next; running: cp1: the machine is not responding", 180)?;
     cluster.until_rollout("prepared", 180)?;
     cluster.power_on(&["cp1"])?;
     cluster.rebooted("w2", 300)?;
-    cluster.until_rollout("5 of 5 done; done", 180)?;
+    cluster.until_rollout("5 of 5 machines done; done", 180)?;
     let cordoned =
         cluster.until_kubectl("get nodes -o name --field-selector spec.unschedulable=true")?;
-    ensure!(cordoned.trim() == "node/cp2", "cordoned are {cordoned}");
-    cluster.until(120, "the release to give its room back", |this, _| {
+    ensure!(cordoned.trim() == "node/cp2", "only cp2 should be cordoned: {cordoned}");
+    cluster.until(120, "the cached release to be deleted", |this, _| {
         ensure!(
             !SERVING.iter().any(|name| this.keeps_a_release(name)),
-            "one has it"
+            "a control plane still has the release"
         );
         Ok(())
     })?;
@@ -111,17 +115,17 @@ fn control_planes_go_under_requests(cluster: &mut Cluster) -> anyhow::Result<()>
     let load = Load::begin(cluster, 1800);
     cluster.machinectl(&["rollout", "resume", "-n", "cp2"], 60)?;
     cluster.ended("cp1", 180)?;
-    let said = cluster.until_rollout("running: cp1: it does not answer", 180)?;
-    ensure!(!said.contains("cp1 leads it"), "{said}");
+    let said = cluster.until_rollout("running: cp1: the machine is not responding", 180)?;
+    ensure!(!said.contains("led by cp1"), "{said}");
     cluster.power_on(&["cp1"])?;
     cluster.rebooted("cp2", 300)?;
     cluster.rebooted("cp3", 300)?;
-    cluster.until_rollout("3 of 5 done", 300)?;
+    cluster.until_rollout("3 of 5 machines done", 300)?;
     load.none_was_lost()
 }
 
 fn a_budget_stops_it_and_the_site_loses_its_power(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let said = cluster.until_rollout("stopped: w1: its upgrade was called off", 180)?;
+    let said = cluster.until_rollout("stopped: w1: the machine's upgrade was cancelled", 180)?;
     ensure!(
         said.contains("default/db-1") && said.contains("budget db"),
         "{said}"
@@ -133,7 +137,7 @@ fn a_budget_stops_it_and_the_site_loses_its_power(cluster: &mut Cluster) -> anyh
         cluster.cut_power(name)?;
     }
     cluster.power_on(&["cp2", "cp3", "w1"])?;
-    cluster.until_rollout("4 of 5 done; waiting", 300)?;
+    cluster.until_rollout("4 of 5 machines done; waiting", 300)?;
     Ok(())
 }
 
@@ -159,28 +163,28 @@ fn machines_of_role_etcd_go_first_and_an_aborted_rollout_is_taken_back() -> anyh
     cluster.machinectl(&["rollout", "start", &new, "--canary", "1h"], 120)?;
     cluster.rebooted("etcd1", 180)?;
     cluster.until_rollout(
-        "etcd2 is next; running: etcd1: it is well, and has to stay so for 1h",
+        "etcd2 is next; running: etcd1: the machine is healthy and must stay healthy for 1h",
         180,
     )?;
     cluster.machinectl(&["rollout", "abort"], 60)?;
-    cluster.until_rollout("1 of 5 done; aborted: by admin", 60)?;
+    cluster.until_rollout("1 of 5 machines done; aborted: requested by admin", 60)?;
     let refused = cluster
         .machinectl_ends(&["rollout", "start", &old], 120)?
         .stderr;
     ensure!(
-        refused.contains("etcd1: it runs 1.1.0, a later version"),
+        refused.contains("etcd1: the machine runs version 1.1.0, which is newer"),
         "{refused}"
     );
     cluster.machinectl(&["rollout", "start", &old, "--downgrade"], 120)?;
     cluster.rebooted("etcd1", 180)?;
-    cluster.until_rollout("rollout of 1.0.0: 5 of 5 done; done", 180)?;
+    cluster.until_rollout("rollout of 1.0.0: 5 of 5 machines done; done", 180)?;
 
     let load = Load::begin(&cluster, 1800);
     cluster.machinectl(&["rollout", "start", &new], 120)?;
     for name in all {
         cluster.rebooted(name, 300)?;
     }
-    cluster.until_rollout("rollout of 1.1.0: 5 of 5 done; done", 300)?;
+    cluster.until_rollout("rollout of 1.1.0: 5 of 5 machines done; done", 300)?;
     load.none_was_lost()?;
     cluster.done();
     Ok(())

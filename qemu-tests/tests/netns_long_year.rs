@@ -1,5 +1,5 @@
-//! A cluster that nobody looks after for sixteen months: its clock passes the ends of all certificates that it began with, and
-//! it copies etcd's data each month. No client is refused anything meanwhile.
+//! Simulates sixteen months of an unattended cluster. The clock passes the expiry of all initial
+//! leaf certificates, and etcd is backed up each month. No client request may fail.
 
 use anyhow::{Context, ensure};
 use qemu_tests::netns::{Cluster, Load};
@@ -8,7 +8,7 @@ use serde_json::Value;
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
-/// A leaf lives for a year, and is renewed before.
+/// Long enough for every leaf certificate, which is valid for a year, to need renewal.
 const MONTHS: i64 = 16;
 const KEPT: usize = 3;
 
@@ -26,7 +26,7 @@ fn a_cluster_that_nobody_looks_after_outlives_its_certificates() -> anyhow::Resu
     let mut copies = vec![copied(&mut cluster, None)?];
     let load = Load::begin(&cluster, 7200);
     for month in 1..=MONTHS {
-        // People's own are theirs to renew.
+        // Users have to renew their own client certificates.
         if month % 10 == 0 {
             renew(&cluster)?;
         }
@@ -37,13 +37,13 @@ fn a_cluster_that_nobody_looks_after_outlives_its_certificates() -> anyhow::Resu
     }
     let (asked, failed) = load.end()?;
     eprintln!("{asked} requests, {failed} failed");
-    ensure!(asked > 0, "no load");
+    ensure!(asked > 0, "no requests were sent");
     ensure!(failed == 0, "{failed} of {asked} requests failed");
     cluster.done();
     Ok(())
 }
 
-/// A new certificate for machinectl, and one for kubectl.
+/// Issues new client certificates for machinectl and kubectl.
 fn renew(cluster: &Cluster) -> anyhow::Result<()> {
     let secrets = cluster.home().join("demo/secrets.yaml");
     let secrets = secrets.display().to_string();
@@ -51,29 +51,29 @@ fn renew(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.take_kubeconfig("cp1")
 }
 
-/// Waits for a copy that is newer than this one.
+/// Waits for an etcd backup that is newer than `last`, and returns its name.
 fn copied(cluster: &mut Cluster, last: Option<String>) -> anyhow::Result<String> {
     let all = everybody(cluster)?;
     let mut newest = String::new();
-    cluster.until(300, "a copy of etcd's data", |this, deadline| {
+    cluster.until(300, "a new etcd backup", |this, deadline| {
         let ran = this.ask(&["etcd", "backups", "-n", &all, "-o", "json"], deadline)?;
         let listed: Value = serde_json::from_str(&ran.stdout).context(ran.stderr)?;
-        let backups = listed["backups"].as_array().context("no list")?;
+        let backups = listed["backups"].as_array().context("the output has no backup list")?;
         let mut names: Vec<_> = backups.iter().filter_map(|b| b["name"].as_str()).collect();
         names.sort_unstable();
-        newest = names.last().context("there is none")?.to_string();
-        ensure!(Some(&newest) > last.as_ref(), "the newest is {newest}");
-        ensure!(names.len() <= KEPT * ALL.len(), "they are never removed");
+        newest = names.last().context("there is no backup")?.to_string();
+        ensure!(Some(&newest) > last.as_ref(), "the newest backup is still {newest}");
+        ensure!(names.len() <= KEPT * ALL.len(), "old backups are not deleted");
         Ok(())
     })?;
     Ok(newest)
 }
 
-/// Waits until nothing is wrong and nothing is left to do, on any machine.
+/// Waits until `machinectl health` reports no problems and no pending work on any machine.
 fn well(cluster: &mut Cluster) -> anyhow::Result<()> {
     let all = everybody(cluster)?;
     cluster.until_together(&ALL, 300)?;
-    cluster.until(300, "all to be well", |this, deadline| {
+    cluster.until(300, "all machines to be healthy", |this, deadline| {
         let ran = this.ask(&["health", "-n", &all], deadline)?;
         ensure!(ran.code == 0, "{}{}", ran.stdout, ran.stderr);
         Ok(())

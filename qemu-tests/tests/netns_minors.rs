@@ -1,5 +1,9 @@
-//! Three control planes and two workers go from Kubernetes 1.35 and etcd 3.6 to 1.37 and 3.7 by one order, under requests and with a
-//! Deployment that has a budget. What 1.36 no longer knows is named first; an API server that does not start gets its minor back.
+//! Tests one rollout that upgrades three control planes and two workers from Kubernetes 1.35 and
+//! etcd 3.6 to 1.37 and 3.7, under API requests and with a Deployment that has a
+//! PodDisruptionBudget.
+//!
+//! Preflight checks must report the use of features that the newer versions have removed, and an
+//! API server that fails to start must be rolled back to its previous minor version.
 
 use anyhow::{Context, ensure};
 use qemu_tests::netns::{Cluster, Load};
@@ -9,10 +13,10 @@ const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const SERVING: [&str; 3] = ["cp1", "cp2", "cp3"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
 
-/// An API of 1.35 alone, and a gate that 1.37 has dropped.
+/// Enables an API that only 1.35 has, and a feature gate that 1.37 has removed.
 const REMOVED: &str = "extraArgs: {runtime-config: scheduling.k8s.io/v1alpha1=true, feature-gates: 'GenericWorkload=true,APIServerTracing=true'}, ";
 
-/// An object of that API, and a node without an agent that 1.37 would leave behind.
+/// An object of the removed API, and a node without the agent whose kubelet is too old for 1.37.
 const IN_THE_WAY: &str = "
 apiVersion: scheduling.k8s.io/v1alpha1
 kind: Workload
@@ -57,7 +61,7 @@ fn refused(cluster: &Cluster, args: &[&str], words: &[&str]) -> anyhow::Result<(
         .collect();
     ensure!(
         ran.code != 0 && missing.is_empty(),
-        "{missing:?} is not in: {}",
+        "expected a failure that contains {missing:?}: {}",
         ran.stderr
     );
     Ok(())
@@ -81,17 +85,18 @@ fn made(
     Ok((cluster, release))
 }
 
-/// The minors that the API servers say, the lowest and the highest, and the highest of a kubelet.
+/// Returns the lowest and the highest minor version of the API servers, and the highest minor
+/// version of the kubelets.
 fn minors(cluster: &mut Cluster) -> anyhow::Result<(u16, u16, u16)> {
     let minor = |version: &str| version.split('.').nth(1)?.parse::<u16>().ok();
-    // First: what is read later can only be newer.
+    // Read the kubelets first: the API server versions that are read later can only be newer.
     let kubelets = cluster
         .until_kubectl("get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}")?;
     let kubelet = kubelets
         .split(' ')
         .filter_map(minor)
         .max()
-        .context("no kubelet")?;
+        .context("no node reports a kubelet version")?;
     let mut servers = Vec::new();
     for name in SERVING {
         let server = format!("--server=https://{}:6443", cluster.node(name)?.address);
@@ -107,7 +112,7 @@ fn minors(cluster: &mut Cluster) -> anyhow::Result<(u16, u16, u16)> {
         .iter()
         .min()
         .zip(servers.iter().max())
-        .context("no API server answers")?;
+        .context("no API server responds")?;
     Ok((*lowest, *highest, kubelet))
 }
 
@@ -129,7 +134,7 @@ fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow
     cluster.until_kubectl("wait --for=jsonpath={.status.readyReplicas}=3 deployment/web")?;
     ensure!(
         minors(&mut cluster)? == (35, 35, 35),
-        "it began with another"
+        "the cluster did not start on Kubernetes 1.35"
     );
 
     let load = Load::begin(&cluster, 3000);
@@ -148,7 +153,7 @@ fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow
     let (mut last, mut fewest, deadline) = (
         String::new(),
         3,
-        qemu_tests::Deadline::new(2700, "the rollout's end"),
+        qemu_tests::Deadline::new(2700, "the rollout to finish"),
     );
     while !last.ends_with("; done") {
         deadline.left().with_context(|| last.clone())?;
@@ -173,14 +178,14 @@ fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow
         }
     }
     load.none_was_lost()?;
-    ensure!(fewest == 2, "the Deployment had {fewest} pods at least");
+    ensure!(fewest == 2, "the Deployment's lowest number of running pods was {fewest}, not 2");
     ensure!(
-        last.contains("step 7 of 7, kubelet v1.37: 5 of 5 done"),
+        last.contains("step 7 of 7, kubelet v1.37: 5 of 5 machines done"),
         "{last}"
     );
     ensure!(
         minors(&mut cluster)? == (37, 37, 37),
-        "it ended with another"
+        "the cluster did not end on Kubernetes 1.37"
     );
     let etcd = cluster.machinectl(&["etcd", "status", "-o", "json", "-n", "cp1"], 60)?;
     ensure!(etcd.matches("\"3.7.").count() == 3, "{etcd}");
@@ -189,12 +194,12 @@ fn two_minors_of_kubernetes_and_one_of_etcd_are_crossed_by_one_order() -> anyhow
     refused(
         &cluster,
         &["rollback", "-n", "cp2"],
-        &["was raised since version 1.0.0 ran here"],
+        &["was upgraded to a new minor version since OS version 1.0.0 ran on this machine"],
     )?;
     refused(
         &cluster,
         &["rollout", "start", "--kubernetes", "v1.36"],
-        &["a minor does not go back"],
+        &["minor versions cannot be downgraded"],
     )?;
     cluster.done();
     Ok(())
@@ -210,18 +215,18 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
     refused(
         &cluster,
         &["rollout", "start", "--kubernetes", "v1.36"],
-        &["cp1: the system has Kubernetes v1.35, and not v1.36"],
+        &["cp1: the installed OS includes Kubernetes v1.35, but not v1.36"],
     )?;
     refused(
         &cluster,
         &["rollout", "start", &cluster.release("1.2.0", "owner")?],
-        &["has Kubernetes v1.37, and this machine runs v1.35"],
+        &["bundles Kubernetes v1.37, but this machine runs v1.35"],
     )?;
     let named = [
         "no feature gate APIServerTracing",
-        "runtime-config names scheduling.k8s.io/v1alpha1",
-        "cannot read workloads of scheduling.k8s.io/v1alpha1: delete default/training",
-        "node stock has kubelet v1.33",
+        "runtime-config refers to scheduling.k8s.io/v1alpha1",
+        "cannot read workloads in scheduling.k8s.io/v1alpha1: delete default/training",
+        "node stock runs kubelet v1.33",
     ];
     refused(
         &cluster,
@@ -247,7 +252,7 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
     cluster.rebooted("cp1", 300)?;
     cluster.rebooted("w1", 300)?;
     cluster.until_rollout(
-        "later minors: machinectl rollout start --etcd 3.7 --kubernetes v1.37",
+        "newer minor versions; upgrade to them with: machinectl rollout start --etcd 3.7 --kubernetes v1.37",
         180,
     )?;
     let runs = |cluster: &mut Cluster| -> anyhow::Result<String> {
@@ -257,7 +262,7 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
     let said = runs(&mut cluster)?;
     ensure!(
         said.contains("\"v1.35.") && said.contains("\"3.6."),
-        "the update has changed a minor: {said}"
+        "the OS upgrade changed a minor version: {said}"
     );
     let ahead = cluster.change(
         "cp1",
@@ -277,7 +282,7 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
         120,
     )?;
     cluster.until_rollout(
-        "stopped: cp1: it went back to v1.35: kube-apiserver v1.36.",
+        "stopped: cp1: the minor version upgrade was rolled back to v1.35: kube-apiserver v1.36.",
         600,
     )?;
     let copies = cluster.machinectl(&["etcd", "backups", "-n", "cp1"], 60)?;
@@ -285,10 +290,10 @@ fn what_a_minor_has_removed_is_named_and_an_api_server_that_does_not_start_goes_
     cluster.breaks("cp1", "")?;
     cluster.machinectl(&["rollout", "resume", "--retry"], 60)?;
     cluster.rebooted("cp1", 600)?;
-    cluster.until_rollout("kubelet v1.36: 1 of 2 done; waiting", 180)?;
+    cluster.until_rollout("kubelet v1.36: 1 of 2 machines done; waiting", 180)?;
     cluster.power_on(&["w1"])?;
     cluster.rebooted("w1", 300)?;
-    cluster.until_rollout("name v1.36 in cluster.kubernetesVersion", 180)?;
+    cluster.until_rollout("set cluster.kubernetesVersion to v1.36", 180)?;
     let said = runs(&mut cluster)?;
     ensure!(
         said.contains("\"v1.36.") && said.contains("\"3.7."),

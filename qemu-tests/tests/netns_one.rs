@@ -1,6 +1,8 @@
-//! A machine of namespaces becomes a cluster of one, and comes back after a power cut. What this
-//! story shows first is that such a machine is one. Its services lie inside the pods' range, a worker's node gets its role,
-//! and what a person deleted stays away.
+//! Tests that a machine simulated with Linux namespaces bootstraps a single-node cluster and
+//! recovers from a power cut. This is also the basic check of the simulation itself.
+//!
+//! It also covers a service subnet inside the pod subnet, the role label of a worker's Node, and
+//! that an add-on deleted by a user is not recreated.
 
 use anyhow::ensure;
 use qemu_tests::netns::Cluster;
@@ -15,11 +17,12 @@ const RANGES: [&str; 4] = [
     "10.96.0.0/20",
 ];
 
-/// As a worker's kubelet registers it, and its agent asks for it to be named.
+/// A Node as a worker's kubelet registers it, with the annotation by which its agent requests the
+/// role label.
 const WORKER: &str = r#"{"apiVersion": "v1", "kind": "Node",
 "metadata": {"name": "w1", "annotations": {"machined/worker-role": "yes"}}}"#;
 
-/// A node's subnet, and its role.
+/// Selects a node's pod subnet and its worker role label.
 const GIVEN: &str = r"jsonpath={.spec.podCIDR} {.metadata.labels.node-role\.kubernetes\.io/worker}";
 
 #[test]
@@ -45,7 +48,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     cluster.machinectl(&settled, 120)?;
     ensure!(spegel.exists(), "the agent removed an add-on's hosts.toml");
 
-    // As guides for other networks have it.
+    // The install guides of other network add-ons tell users to delete kube-proxy.
     let deleted = ["-n", "kube-system", "delete", "daemonset/kube-proxy"];
     cluster.until(60, "kube-proxy to be deleted", |cluster, deadline| {
         let gone = cluster.kubectl(&deleted, deadline)?;
@@ -55,11 +58,11 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
 
     cluster.cut_power("cp1")?;
     let gone = cluster.machinectl_ends(&["status", "-n", &at, "--request-timeout", "2s"], 30)?;
-    ensure!(gone.code != 0, "it answers without power");
+    ensure!(gone.code != 0, "the machine responds although its power is cut");
     cluster.power_on(&["cp1"])?;
     cluster
         .node("cp1")?
-        .console("cp1 serves the machine API", 60)?;
+        .console("cp1 is serving the machine API", 60)?;
     cluster.machinectl(&settled, 180)?;
     cluster.until_together(&["cp1"], 60)?;
     let left = ["-n", "kube-system", "get", "daemonsets", "-o", "name"];
@@ -68,7 +71,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
         ensure!(left.code == 0, "{}", left.stderr);
         ensure!(
             left.stdout.trim() == "daemonset.apps/coredns",
-            "kube-proxy is back: {}",
+            "kube-proxy was recreated: {}",
             left.stdout
         );
         Ok(())
@@ -77,7 +80,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     let file = cluster.home().join("w1.json");
     put(&file, WORKER)?;
     let file = file.display().to_string();
-    cluster.until(60, "a worker's node to be there", |cluster, deadline| {
+    cluster.until(60, "a worker's Node to be created", |cluster, deadline| {
         let made = cluster.kubectl(&["apply", "-f", &file], deadline)?;
         ensure!(made.code == 0, "{}", made.stderr);
         Ok(())
@@ -87,10 +90,10 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
         "w1 to have a subnet and its role",
         |cluster, deadline| {
             let given = cluster.kubectl(&["get", "node", "w1", "-o", GIVEN], deadline)?;
-            // The first 16 are services', the next one is cp1's.
+            // The first 16 /24 subnets belong to services, and the next one to cp1.
             ensure!(
                 given.stdout == "10.96.17.0/24 yes",
-                "it has {}",
+                "unexpected subnet and role: {}",
                 given.stdout
             );
             Ok(())

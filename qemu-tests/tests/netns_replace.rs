@@ -1,5 +1,6 @@
-//! A machine is replaced: first its disk, and it joins again as a new member with its old name, the
-//! one that began the cluster too; then the machine, by one with another name.
+//! Tests the replacement of control planes. A machine with a new disk rejoins as a new etcd member
+//! under its old name, even if it bootstrapped the cluster. A lost machine is then replaced by a
+//! machine with another name.
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
@@ -19,7 +20,7 @@ fn a_machine_is_replaced() -> anyhow::Result<()> {
 
     for name in ["cp3", "cp1"] {
         let others: Vec<_> = FIRST.into_iter().filter(|other| *other != name).collect();
-        let deadline = Deadline::new(60, format!("{name}'s id"));
+        let deadline = Deadline::new(60, format!("{name}'s etcd member ID"));
         let before = id(&cluster, name, &others, &deadline)?;
         cluster.cut_power(name)?;
         cluster.node(name)?.wipe_disk()?;
@@ -27,27 +28,28 @@ fn a_machine_is_replaced() -> anyhow::Result<()> {
         cluster.enrol(&[name])?;
         cluster.until(
             300,
-            &format!("{name} to be another member"),
+            &format!("{name} to rejoin as a new etcd member"),
             |this, deadline| {
                 let now = id(this, name, &others, deadline)?;
-                ensure!(now != before, "it is {now} still");
+                ensure!(now != before, "the member ID is still {now}");
                 Ok(())
             },
         )?;
         cluster.until_together(&FIRST, 300)?;
     }
 
-    // The one that leads: the others take nobody out before they have a new leader.
-    let deadline = Deadline::new(60, "who leads");
+    // Lose the leader: the others cannot remove a member until they have elected a new leader.
+    let deadline = Deadline::new(60, "the etcd member list");
     let members = cluster.members(&FIRST, &deadline)?;
     let leads = members.into_iter().find(|member| member.leader);
-    let gone = leads.context("nobody leads")?.name;
+    let gone = leads.context("etcd has no leader")?.name;
     let others: Vec<_> = FIRST.into_iter().filter(|name| *name != gone).collect();
     cluster.cut_power(&gone)?;
-    // While it might come back, only a person knows that it will not.
+    // The member has to be removed manually, because only an operator knows that the machine will
+    // not return.
     let at = cluster.at(others[0])?;
     let remove = ["etcd", "remove", &gone, "-n", &at];
-    cluster.until(120, &format!("{gone} to be taken out"), |this, _| {
+    cluster.until(120, &format!("{gone} to be removed from etcd"), |this, _| {
         this.machinectl(&remove, 60).map(drop)
     })?;
     cluster.asked_for("cp4")?;
@@ -63,5 +65,5 @@ fn a_machine_is_replaced() -> anyhow::Result<()> {
 fn id(cluster: &Cluster, name: &str, at: &[&str], deadline: &Deadline) -> anyhow::Result<String> {
     let members = cluster.members(at, deadline)?;
     let member = members.into_iter().find(|member| member.name == name);
-    Ok(member.context("it is no member")?.id)
+    Ok(member.context("the machine is not an etcd member")?.id)
 }

@@ -1,5 +1,6 @@
-//! Orders outlive their agent and can be called off, and a control plane that is reset leaves neither member nor node. What wipes its disk
-//! is played here: `long_reset.rs` has that.
+//! Tests that an operation survives an agent restart and can be canceled, and that resetting a
+//! control plane removes its etcd member and its Node. The disk wipe is mocked here;
+//! `long_reset.rs` tests the real one.
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
@@ -8,7 +9,7 @@ use qemu_tests::netns::Cluster;
 const DOUBLE: &str = env!("CARGO_BIN_EXE_node-double");
 const ALL: [&str; 3] = ["cp1", "cp2", "cp3"];
 
-/// A pod on cp1 that its budget holds there.
+/// A pod on cp1 whose PodDisruptionBudget blocks eviction.
 const HELD: &str = "
 apiVersion: v1
 kind: Pod
@@ -37,7 +38,7 @@ fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> an
     let mut cluster = Cluster::together("netns-reset", DOUBLE, &ALL)?;
     let (at, held) = (cluster.at("cp1")?, cluster.home().join("held.yaml"));
     qemu_tests::put(&held, HELD)?;
-    cluster.until(120, "a pod that is held", |this, _| {
+    cluster.until(120, "the unevictable pod to be created", |this, _| {
         kubectl(this, &format!("apply -f {}", held.display()))?;
         kubectl(
             this,
@@ -45,7 +46,7 @@ fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> an
         )
         .map(drop)
     })?;
-    cluster.until(180, "cp1 to take the order", |this, _| {
+    cluster.until(180, "cp1 to accept the reboot request", |this, _| {
         this.machinectl(&["reboot", "-n", &at], 60).map(drop)
     })?;
     let drains = |this: &mut Cluster, deadline: &Deadline| {
@@ -58,9 +59,9 @@ fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> an
         }
         Ok(())
     };
-    cluster.until(60, "the budget to be named", drains)?;
+    cluster.until(60, "the blocked eviction to be reported", drains)?;
     cluster.node("cp1")?.kill("machined.service")?;
-    cluster.until(60, "the next agent to go on", |this, deadline| {
+    cluster.until(60, "the restarted agent to continue the drain", |this, deadline| {
         let events = this.ask(&["events", "-n", &at, "--kind", "audit"], deadline)?;
         ensure!(
             events.code == 0 && !events.stdout.contains("Reboot"),
@@ -74,11 +75,12 @@ fn an_order_outlives_its_agent_and_a_reset_leaves_nothing_in_the_cluster() -> an
     cluster.machinectl(&["status", "-n", &at, "--wait", "--timeout", "10h"], 120)?;
     ensure!(
         kubectl(&cluster, "get node cp1 -o jsonpath={.spec.unschedulable}")?.is_empty(),
-        "it is cordoned still"
+        "cp1 is still cordoned"
     );
     kubectl(&cluster, "delete pdb db")?;
 
-    // The one that began the cluster, and remembers no other member.
+    // Reset the machine that bootstrapped the cluster, which has no other members in its stored
+    // membership.
     cluster.machinectl(&["reset", "-n", &at, "--yes"], 300)?;
     cluster.ended("cp1", 60)?;
     cluster.until_together(&ALL[1..], 120)?;

@@ -1,6 +1,8 @@
-//! Three machines of role `etcd` and two control planes: etcd begins on one of them, the others join, and
-//! the API serves from it. One is lost with its disk and joins anew; one leaves and comes back; two are told to
-//! reboot and go one after the other; all lose their power at once.
+//! Tests three machines with the role `etcd` and two control planes. etcd is bootstrapped on one
+//! machine, the others join, and the API servers use it.
+//!
+//! One etcd machine then loses its disk and rejoins, one leaves and rejoins, and two are asked to
+//! reboot and do so one at a time. Finally all machines lose power at once.
 
 use anyhow::{Context, ensure};
 use qemu_tests::Deadline;
@@ -27,9 +29,9 @@ fn control_planes_serve_from_etcd_on_machines_of_its_own() -> anyhow::Result<()>
     cluster.node("etcd1")?.wipe_disk()?;
     cluster.power_on(&["etcd1"])?;
     cluster.enrol(&["etcd1"])?;
-    cluster.until(180, "etcd1 to be another member", |this, _| {
+    cluster.until(180, "etcd1 to rejoin as a new etcd member", |this, _| {
         let now = id(this, "etcd1", &["etcd2", "etcd3"])?;
-        ensure!(now != before, "it is {now} still");
+        ensure!(now != before, "the member ID is still {now}");
         Ok(())
     })?;
     cluster.until_voters(&ETCD, 180)?;
@@ -64,7 +66,7 @@ fn control_planes_serve_from_etcd_on_machines_of_its_own() -> anyhow::Result<()>
         .collect::<Result<_, _>>()?;
     let health = cluster.machinectl_ends(&["health", "-n", &all.join(",")], 60)?;
     ensure!(
-        !health.stdout.contains("Kubernetes does not say"),
+        !health.stdout.contains("Kubernetes does not report"),
         "{}",
         health.stdout
     );
@@ -80,18 +82,19 @@ fn settled(cluster: &Cluster, names: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A machine that is told to reboot has its turn, and another one is refused until it is well again.
+/// Checks that while one etcd machine reboots, a reboot of another is rejected until the first is
+/// healthy again.
 fn one_at_a_time(cluster: &mut Cluster) -> anyhow::Result<()> {
     settled(cluster, &ETCD)?;
     let (second, third) = (cluster.at("etcd2")?, cluster.at("etcd3")?);
     cluster.machinectl(&["reboot", "-n", &second], 60)?;
     let refused = cluster.machinectl_ends(&["reboot", "-n", &third], 60)?;
     let why = &refused.stderr;
-    let told = why.contains("holds the maintenance lock") || why.contains("voters would answer");
+    let told = why.contains("holds the maintenance lock") || why.contains("voters would respond");
     ensure!(refused.code != 0 && told, "{why}");
     cluster.rebooted("etcd2", 120)?;
     until_served(cluster, 60)?;
-    cluster.until(180, "etcd3 to accept the order", |this, _| {
+    cluster.until(180, "etcd3 to accept the reboot request", |this, _| {
         this.machinectl(&["reboot", "-n", &third], 60).map(drop)
     })?;
     cluster.rebooted("etcd3", 120)?;
@@ -99,8 +102,8 @@ fn one_at_a_time(cluster: &mut Cluster) -> anyhow::Result<()> {
     settled(cluster, &ETCD)
 }
 
-/// First etcd, then the API. What is ordered too early waits, and what would make a second cluster is
-/// refused.
+/// Bootstraps etcd, then Kubernetes. A control plane that is bootstrapped too early waits for etcd,
+/// and a bootstrap that would create a second cluster is rejected.
 fn begins(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (first, second, cp) = (
         cluster.at("etcd1")?,
@@ -112,14 +115,14 @@ fn begins(cluster: &mut Cluster) -> anyhow::Result<()> {
         let ran = this.ask(&["status", "-n", &cp], deadline)?;
         let waits = ran
             .stdout
-            .contains("no member of etcd listens at 192.0.2.11");
+            .contains("no etcd member is listening at 192.0.2.11");
         ensure!(waits, "{}", ran.stdout);
         Ok(())
     })?;
     let order = ["bootstrap", "-n", &first, "--wait", "--timeout", "10h"];
     cluster.machinectl(&order, 180)?;
     let again = cluster.machinectl_ends(&["bootstrap", "-n", &second], 60)?;
-    ensure!(again.code != 0, "a second cluster was begun");
+    ensure!(again.code != 0, "a second etcd bootstrap was accepted");
     cluster.until_voters(&ETCD, 180)?;
     settled(cluster, &SERVING)?;
     cluster.take_kubeconfig("cp2")?;
@@ -130,13 +133,13 @@ fn begins(cluster: &mut Cluster) -> anyhow::Result<()> {
         .stderr
         .contains("192.0.2.11, 192.0.2.12, 192.0.2.13");
     ensure!(refused.code != 0 && told, "{}", refused.stderr);
-    let nodes = cluster.ready(&Deadline::new(30, "the nodes"))?;
-    ensure!(nodes == SERVING, "Ready are {nodes:?}");
+    let nodes = cluster.ready(&Deadline::new(30, "the list of Ready nodes"))?;
+    ensure!(nodes == SERVING, "unexpected Ready nodes: {nodes:?}");
     Ok(())
 }
 
 fn until_served(cluster: &mut Cluster, seconds: u64) -> anyhow::Result<()> {
-    cluster.until(seconds, "the API to answer", |this, deadline| {
+    cluster.until(seconds, "the API server to respond", |this, deadline| {
         let ran = this.kubectl(&["get", "--raw", "/readyz"], deadline)?;
         ensure!(ran.code == 0 && ran.stdout.contains("ok"), "{}", ran.stderr);
         Ok(())
@@ -154,8 +157,8 @@ fn has_nothing_of_kubernetes(cluster: &Cluster, name: &str) -> anyhow::Result<()
 }
 
 fn id(cluster: &Cluster, name: &str, at: &[&str]) -> anyhow::Result<String> {
-    let deadline = Deadline::new(60, format!("{name}'s id"));
+    let deadline = Deadline::new(60, format!("{name}'s etcd member ID"));
     let members = cluster.members(at, &deadline)?;
     let member = members.into_iter().find(|member| member.name == name);
-    Ok(member.context("it is no member")?.id)
+    Ok(member.context("the machine is not an etcd member")?.id)
 }

@@ -1,5 +1,6 @@
-//! Every machine is rebooted in turn, by order and under load: etcd never lacks a quorum, and no
-//! client sees anything of it. Told all at once, they go one at a time. An API server ends before its etcd restarts.
+//! Tests rolling reboots of three control planes under load: etcd never loses quorum, and no client
+//! request fails. Machines that are all asked to reboot at once must reboot one at a time. An API
+//! server must stop before its local etcd member restarts.
 
 use std::path::Path;
 
@@ -18,8 +19,9 @@ fn reboots_in_turn_cost_no_quorum() -> anyhow::Result<()> {
         let settled = ["status", "-n", &at, "--wait", "--timeout", "10h"];
         cluster.machinectl(&settled, 120)?;
         let load = Load::begin(&cluster, 1200);
-        // A machine may refuse while another one is not back: then it is asked again.
-        cluster.until(120, &format!("{name} to accept the order"), |this, _| {
+        // Retry, because a machine may reject the request while the previous machine is not back
+        // yet.
+        cluster.until(120, &format!("{name} to accept the reboot request"), |this, _| {
             let reboot = ["reboot", "-n", &at, "--drain-timeout", "20s"];
             this.machinectl(&reboot, 60).map(drop)
         })?;
@@ -27,8 +29,9 @@ fn reboots_in_turn_cost_no_quorum() -> anyhow::Result<()> {
         cluster.until_together(&ALL, 300)?;
         let (asked, failed) = load.end()?;
         eprintln!("{name} rebooted: {asked} requests, {failed} failed");
-        ensure!(asked > 0, "no load");
-        // What stops is left before it stops: the API server's clients, and the API server before its etcd.
+        ensure!(asked > 0, "no requests were sent");
+        // No request may fail, because clients move off an API server before it stops, and the API
+        // server stops before its etcd member.
         ensure!(
             failed == 0,
             "{failed} of {asked} requests failed while {name} rebooted"
@@ -54,8 +57,8 @@ fn told_all_at_once_they_go_one_at_a_time() -> anyhow::Result<()> {
     let mut waited = 0;
     while !left.is_empty() {
         let mut goes = Vec::new();
-        // The next one goes when the one before is well: until then all that are asked refuse.
-        cluster.until(300, "one of them to accept the order", |this, _| {
+        // All machines reject the request until the previously rebooted machine is healthy.
+        cluster.until(300, "a machine to accept the reboot request", |this, _| {
             let (yes, no): (Vec<_>, Vec<_>) = told(this, &left)?
                 .into_iter()
                 .partition(|(_, ran)| ran.code == 0);
@@ -72,24 +75,25 @@ fn told_all_at_once_they_go_one_at_a_time() -> anyhow::Result<()> {
             Ok(())
         })?;
         let [name] = goes[..] else {
-            anyhow::bail!("{goes:?} go at once");
+            anyhow::bail!("several machines accepted the reboot at once: {goes:?}");
         };
-        eprintln!("{name} goes first of {left:?}");
+        eprintln!("{name} reboots first of {left:?}");
         cluster.rebooted(name, 180)?;
         left.retain(|other| *other != name);
     }
     ensure!(
         waited >= 2,
-        "{waited} orders were refused for another's turn"
+        "only {waited} requests were rejected because another machine held the maintenance lock"
     );
     cluster.until_together(&ALL, 300)?;
-    // The last turn is given back: a machine that keeps it is not settled.
+    // The last machine must release the maintenance lock. A machine that still holds it is not
+    // settled.
     settled(&cluster)?;
     cluster.done();
     Ok(())
 }
 
-/// What each of them says to an order to reboot, all told at the same moment.
+/// Sends a reboot request to all of these machines at the same time, and returns each result.
 fn told<'a>(cluster: &Cluster, names: &[&'a str]) -> anyhow::Result<Vec<(&'a str, Ran)>> {
     let machinectl = std::env::var("MACHINECTL").context("MACHINECTL is not set")?;
     let contexts = cluster.home().join("contexts.yaml");
@@ -101,13 +105,13 @@ fn told<'a>(cluster: &Cluster, names: &[&'a str]) -> anyhow::Result<Vec<(&'a str
             let order = ["reboot", "-n", &at, "--drain-timeout", "20s"];
             let words = [&[seat.as_str(), &machinectl], &order[..]].concat();
             let env = [("MACHINECTL_CONFIG", contexts.as_path())];
-            let deadline = Deadline::new(60, "an answer to the order");
+            let deadline = Deadline::new(60, "a response to the reboot request");
             run_quietly(Path::new(&nsenter), &words, &env, &deadline)
         });
         telling.push((*name, telling_one));
     }
     let ended = telling.into_iter().map(|(name, telling)| {
-        let ran = telling.join().ok().context("the order panicked")?;
+        let ran = telling.join().ok().context("the thread of a reboot request panicked")?;
         Ok((name, ran?))
     });
     ended.collect()

@@ -1,5 +1,5 @@
-//! A control plane and a worker go to another version by one order, though the only machine that can lead it restarts for that. The
-//! disks' slots are played here: `long_rollout.rs` has real ones.
+//! Tests a rollout to a control plane and a worker, in which the only possible rollout leader has
+//! to reboot itself. The A/B slots are mocked here; `long_rollout.rs` uses real ones.
 
 use anyhow::ensure;
 use qemu_tests::netns::Cluster;
@@ -21,11 +21,11 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
         cluster.release("1.1.0", "owner")?,
     );
     for (words, code, why) in [
-        (&["status"][..], 1, "has had none"),
+        (&["status"][..], 1, "has never had a rollout"),
         (
             &["status", "-n", "w1"],
             2,
-            "none of these machines is a control plane",
+            "none of the selected machines is a control plane",
         ),
         (&["start", &foreign], 3, "cp1, w1: "),
         (
@@ -36,7 +36,7 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
         (
             &["start", &release, "--dry-run"],
             0,
-            "nothing speaks against version 1.1.0",
+            "version 1.1.0 passed the preflight checks",
         ),
         (
             &[
@@ -90,7 +90,7 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
         );
         ensure!(
             !cluster.keeps_a_release("cp1"),
-            "{words:?} has left a release"
+            "{words:?} left a cached release behind"
         );
     }
 
@@ -99,12 +99,12 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
     cluster.rebooted("cp1", 180)?;
     cluster.rebooted("w1", 180)?;
     cluster.until_rollout(
-        "1 of 2 done; stopped: w1: it went back to 1.0.0: it did not start",
+        "1 of 2 machines done; stopped: w1: the machine rolled back to version 1.0.0: the new version failed to boot",
         120,
     )?;
     let status = cluster.machinectl(&["status"], 60)?;
     ensure!(
-        status.contains("next: machinectl rollout resume"),
+        status.contains("next: skip the failed workers with machinectl rollout resume"),
         "{status}"
     );
 
@@ -113,7 +113,7 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
     cluster.rebooted("w1", 180)?;
     let done = cluster.machinectl(&["rollout", "status", "--wait"], 180)?;
     ensure!(
-        done.ends_with("rollout of 1.1.0: 2 of 2 done; done\n"),
+        done.ends_with("rollout of 1.1.0: 2 of 2 machines done; done\n"),
         "{done}"
     );
     forged_record_is_not_carried_out(&mut cluster)?;
@@ -121,7 +121,8 @@ fn a_cluster_of_one_control_plane_goes_over_by_itself() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the finished rollout again, as an add-on that may write ConfigMaps could.
+/// Reopens the finished rollout by editing its ConfigMap, as an add-on with write access could. The
+/// agents must not execute it.
 fn forged_record_is_not_carried_out(cluster: &mut Cluster) -> anyhow::Result<()> {
     let get = r"-n kube-system get configmap machined-rollout -o jsonpath={.data.rollout\.json}";
     let forged = cluster.until_kubectl(get)?;
@@ -137,7 +138,7 @@ fn forged_record_is_not_carried_out(cluster: &mut Cluster) -> anyhow::Result<()>
     // A leader writes the record before it calls any machine.
     ensure!(
         cluster.until_kubectl(get)? == forged,
-        "the record was written"
+        "a leader wrote to the forged record"
     );
     Ok(())
 }

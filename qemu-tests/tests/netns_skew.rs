@@ -1,4 +1,5 @@
-//! Machines that come to a cluster with a Kubernetes that it has left behind start none of it, and say what helps.
+//! Tests that machines that join with a Kubernetes version too old for the cluster do not start its
+//! components, and report how to fix that.
 
 use anyhow::ensure;
 use qemu_tests::netns::Cluster;
@@ -23,14 +24,14 @@ fn an_old_api_server_and_an_old_kubelet_are_not_started() -> anyhow::Result<()> 
     cluster.enrol(&ALL[1..])?;
 
     for (name, words) in [
-        ("w1", "kubelet v1.31 is not started"),
-        ("cp2", "kube-apiserver v1.31 is not started"),
+        ("w1", "refusing to start kubelet v1.31"),
+        ("cp2", "refusing to start kube-apiserver v1.31"),
     ] {
         cluster.until(180, words, |this, deadline| {
             let said = this
                 .ask(&["status", "-o", "json", "-n", &this.at(name)?], deadline)?
                 .stdout;
-            ensure!(said.contains(words), "{name} says another thing");
+            ensure!(said.contains(words), "the status of {name} does not report the version skew");
             Ok(())
         })?;
     }
@@ -49,7 +50,7 @@ fn an_old_api_server_and_an_old_kubelet_are_not_started() -> anyhow::Result<()> 
     cluster.enrol(&["cp2"])?;
     cluster.machinectl(&["status", "-n", &cp2, "--wait", "--timeout", "10h"], 300)?;
     let events = cluster.machinectl(&["events", "-n", &cp2], 60)?;
-    ensure!(events.contains("uses those of the etcd data"), "{events}");
+    ensure!(events.contains("uses the versions that wrote the etcd data"), "{events}");
     cluster.done();
     Ok(())
 }

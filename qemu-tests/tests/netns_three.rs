@@ -1,5 +1,5 @@
-//! Three control planes, enrolled by one command while there is no cluster, come together by
-//! themselves as soon as one of them is told to begin.
+//! Tests that three control planes, enrolled by one command before the cluster exists, form a
+//! cluster automatically once one of them is bootstrapped.
 
 use std::process::Command;
 use std::time::Instant;
@@ -26,7 +26,7 @@ fn three_control_planes_come_together() -> anyhow::Result<()> {
         cluster.machinectl(&settled, 120)?;
     }
     eprintln!(
-        "one in {:.1} s, three in {:.1} s",
+        "one control plane was ready after {:.1} s, three after {:.1} s",
         one.as_secs_f64(),
         three.as_secs_f64()
     );
@@ -35,7 +35,7 @@ fn three_control_planes_come_together() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What whoever is to help gets: every machine's part, and no secret of the cluster.
+/// Checks that the support archive has the machines' diagnostics and none of the cluster's secrets.
 fn an_archive_without_secrets(cluster: &Cluster) -> anyhow::Result<()> {
     let path = cluster.home().join("support.tar.gz").display().to_string();
     cluster.machinectl(&["support", "-f", &path], 120)?;
@@ -47,21 +47,21 @@ fn an_archive_without_secrets(cluster: &Cluster) -> anyhow::Result<()> {
         "machined_settled 1",
         "Ready    control-plane",
     ] {
-        ensure!(texts.contains(told), "the archive has no {told:?}");
+        ensure!(texts.contains(told), "the archive does not contain {told:?}");
     }
     let secrets = std::fs::read_to_string(cluster.home().join("demo/secrets.yaml"))?;
     let secrets = machine_secrets(&secrets);
-    ensure!(secrets.len() > 8, "only {} secrets", secrets.len());
+    ensure!(secrets.len() > 8, "found only {} secrets in secrets.yaml", secrets.len());
     for secret in secrets {
         ensure!(
             !texts.contains(secret),
-            "the archive has a secret: {secret}"
+            "the archive contains a secret: {secret}"
         );
     }
     Ok(())
 }
 
-/// The lines of private keys, and what stands behind the names of other secrets.
+/// Returns the lines of all private keys and the values of the other secrets.
 fn machine_secrets(text: &str) -> Vec<&str> {
     let mut in_key = false;
     let lines = text.lines().map(str::trim).filter_map(|line| {

@@ -1,5 +1,5 @@
-//! Three control planes whose members of etcd are units: they come together, survive what ends one of them,
-//! and one leaves and comes back.
+//! Tests three control planes whose etcd members run as systemd units. They form a cluster and
+//! survive a killed member and a power cut, and one member leaves and rejoins.
 
 use anyhow::ensure;
 use qemu_tests::Deadline;
@@ -37,8 +37,8 @@ fn members_that_are_units_come_together_and_leave_by_order() -> anyhow::Result<(
     let at = cluster.at("cp3")?;
     cluster.machinectl(&["etcd", "leave", "-n", &at], 60)?;
     cluster.until_left("cp3")?;
-    let members = cluster.members(&["cp1", "cp2"], &Deadline::new(60, "who is left"))?;
-    ensure!(members.len() == 2, "etcd has {members:?}");
+    let members = cluster.members(&["cp1", "cp2"], &Deadline::new(60, "the remaining etcd members"))?;
+    ensure!(members.len() == 2, "expected two etcd members: {members:?}");
     let shown = cluster.machinectl(&["services", "-n", &at], 30)?;
     let unit = shown.lines().find(|line| line.contains("etcd.service"));
     ensure!(

@@ -1,4 +1,5 @@
-//! A machine that cannot start says why on each of its consoles: on a server the screen is one, and the serial port another.
+//! Tests that a machine that cannot boot prints the reason on every console. A server has at least
+//! two: the screen and the serial port.
 
 use qemu_tests::{Image, Machine, Spec, Workshop};
 
@@ -7,7 +8,7 @@ fn why_a_machine_does_not_start_is_on_every_console() -> anyhow::Result<()> {
     let (image, shop) = (Image::from_env()?, Workshop::new("no-usr")?);
     let spec = Spec {
         name: "cp1".to_owned(),
-        // The last console is the screen then, and the serial port one of the others.
+        // This makes the screen the primary (last) console, and the serial port a secondary one.
         append: "console=tty0 usrhash=none".to_owned(),
         ..Spec::default()
     };

@@ -1,5 +1,5 @@
-//! A machine goes over to another version of this system and keeps it; one that does not do what the version before did is left again, with
-//! its reason, and nobody has to be there.
+//! Tests that a machine keeps a working OS upgrade. A version that does not work as well as the
+//! previous one is rolled back automatically, and the reason is reported.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use qemu_tests::{
     Image, Server, UPGRADED, Workshop, machinectl, machinectl_fails, release, upgradable, upgrade,
 };
 
-/// What a command says that has to fail.
+/// Runs a machinectl command that must fail, and returns its stdout and stderr.
 fn refusal(home: &Path, args: &[&str], seconds: u64) -> anyhow::Result<String> {
     let ran = machinectl_fails(home, args, seconds)?;
     Ok(format!("{}{}", ran.stdout, ran.stderr))
@@ -22,15 +22,16 @@ fn a_version_is_kept_when_it_is_good_and_left_when_it_is_not() -> anyhow::Result
 
     let path = config.display().to_string();
     let refused = refusal(home, &["upgrade", &path, "-n", &node], 60)?;
-    ensure!(refused.contains("it is no release"), "{refused}");
-    // Whoever names a patch has to name another one first, or the minor alone.
+    ensure!(refused.contains("not a release file"), "{refused}");
+    // A config that pins a Kubernetes patch version must first be changed to the release's patch
+    // version, or to the minor version only.
     let other = release("other-patch")?;
     let refused = refusal(home, &["upgrade", &other, "-n", &node], UPGRADED)?;
-    ensure!(refused.contains("v1.37.3 does not fit"), "{refused}");
+    ensure!(refused.contains("v1.37.3 is not compatible with this OS image"), "{refused}");
 
     let bad = release("no-usr")?;
     let left = refusal(home, &["upgrade", &bad, "-n", &node], UPGRADED)?;
-    let told = "went back to version 0.0.0: it did not start";
+    let told = "rolled back to version 0.0.0: the new version failed to boot";
     ensure!(left.contains(told), "{left}");
     let health = refusal(home, &["health", "-n", &node], 60)?;
     ensure!(health.contains("upgrade-failed"), "{health}");
@@ -41,11 +42,11 @@ fn a_version_is_kept_when_it_is_good_and_left_when_it_is_not() -> anyhow::Result
     );
 
     upgrade(home, &node, "0.0.1")?;
-    machine.console("version 0.0.1 has proved itself: it is kept", 10)?;
+    machine.console("version 0.0.1 passed its health checks and is kept", 10)?;
     let good = release("0.0.1")?;
     let again = machinectl(home, &["upgrade", &good, "-n", &node], 60)?;
-    ensure!(again.contains("runs there already"), "{again}");
-    // The installed version's own agent reads the config for this.
+    ensure!(again.contains("already run version 0.0.1"), "{again}");
+    // For this dry run, the agent of the version in the inactive slot checks the config.
     let planned = machinectl(home, &["rollback", "-n", &node, "--dry-run"], 120)?;
     ensure!(planned.contains("0.0.1    0.0.0"), "{planned}");
     let events = machinectl(home, &["events", "-n", &node], 60)?;

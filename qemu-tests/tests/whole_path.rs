@@ -1,5 +1,6 @@
-//! A machine from nothing to a cluster that runs workloads, enrolled by the
-//! trust anchor it was given before boot, and what must not work on the way.
+//! Tests the whole path from an unconfigured machine to a cluster that runs workloads, including
+//! the requests that must be rejected on the way. The machine is enrolled with a trust anchor that
+//! it received before boot.
 
 use std::path::Path;
 
@@ -16,8 +17,9 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     let (demo, spec) = lone_control_plane(home)?;
     let config = demo.join("cp1.yaml");
     let text = std::fs::read_to_string(&config)?;
-    // Clients ask at an address that the machine itself has to take. Its API server is asked whether it is ready as often as that is
-    // advertised, and ten times a second are too many for an emulated one.
+    // The endpoint is a virtual IP that the machine has to acquire. The API server's readiness is
+    // checked once per advertisement, and ten checks per second are too many for an emulated
+    // machine.
     let held = "cluster:\n  virtualIP: {address: 10.0.2.50, advertIntervalMilliseconds: 3000}\n";
     let text = text
         .replace("\"10.0.2.15:6443\"", "\"10.0.2.50:6443\"")
@@ -27,7 +29,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
             1,
         )
         .replacen("cluster:\n", held, 1);
-    // What no kernel takes costs that one setting, in this boot and the next.
+    // A setting that the kernel rejects must affect only that setting, in this boot and the next.
     let refused = "  sysctls: {vm.swappiness: \"500\"}\n  kernelModules: [no_such_module]\n  \
                    udevRules: ['SUBSYSTEM=\"block\"']\n  watchdog: {timeout: 10m}\n  swap: {size: 100MiB}\ncluster:\n";
     put(&config, &text.replacen("cluster:\n", refused, 1))?;
@@ -40,16 +42,16 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
 
     machinectl(home, &["apply-config", "-n", &node, "-f", &config], 60)?;
     machine.console("config accepted as generation 1", 30)?;
-    // The power goes at the moment the acceptance was acknowledged.
+    // Cut the power right after the config was acknowledged.
     machine.cut_power();
-    let (mut machine, node) = booted(at, &spec, "cp1 serves the machine API, generation 1")?;
+    let (mut machine, node) = booted(at, &spec, "cp1 is serving the machine API with config generation 1")?;
 
     machinectl(home, &["bootstrap", "-n", &node], 60)?;
     settled(home, &node)?;
-    machine.console("kernel-refused vm.swappiness: `500` is refused: ", 60)?;
+    machine.console("kernel-refused vm.swappiness: the kernel rejected the value `500`: ", 60)?;
     machine.console("kernel-refused no_such_module: ", 60)?;
     machine.console("kernel-refused udevRules[0]: ", 60)?;
-    // This machine has no hardware for it: the kernel's own timer stands in.
+    // This machine has no hardware watchdog, so the kernel's software watchdog is used.
     let watched = "systemctl show --property RuntimeWatchdogUSec --property WatchdogDevice";
     let watched = machine.sh(watched, 30)?;
     ensure!(
@@ -57,7 +59,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
         "{watched}"
     );
     let kubeconfig = ready_kubeconfig(home, &machine, &node)?;
-    // keepalived holds the virtual IP under all that its unit is kept from.
+    // keepalived can hold the virtual IP despite the sandboxing of its unit.
     let held = "until ip -o address | grep -F ' 10.0.2.50/32 '; do sleep 1; done";
     machine.sh(held, 120)?;
     machine.sh(
@@ -72,7 +74,7 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     )?;
     workloads_run(home, &kubeconfig)?;
     addon_pods_run(&kubeconfig, &mut machine)?;
-    // Swap is for pods: the machine's own programs and their keys never get onto a disk.
+    // Only pods may swap. System services and their keys must never be written to disk.
     let limit = "cat /sys/fs/cgroup/system.slice/memory.swap.max; cat /proc/swaps";
     let limit = machine.sh(limit, 30)?;
     ensure!(
@@ -88,13 +90,13 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     machine.sh(untouched, 30)?;
 
     processors_for_pods_alone_from_the_next_boot_on(home, &node, &config)?;
-    // What a power cut can leave of a certificate that kubelet has just written.
+    // A power cut can leave a certificate that the kubelet has just written as an empty file.
     machine.sh(
         ": >/var/lib/kubelet/pki/kubelet-client-current.pem && sync",
         30,
     )?;
     machine.cut_power();
-    let (mut machine, node) = booted(at, &spec, "cp1 serves the machine API, generation 4")?;
+    let (mut machine, node) = booted(at, &spec, "cp1 is serving the machine API with config generation 4")?;
     settled(home, &node)?;
     let both_starts = "until grep -c start /opt/local-path-provisioner/pvc-1/starts | grep -x 2; do sleep 2; done";
     machine.sh(both_starts, 400)?;
@@ -102,7 +104,8 @@ fn a_machine_becomes_a_cluster_and_stays_one() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `plain`: the config without what the kernel refuses, and without swap.
+/// Checks that removed settings are undone, and that `apply-config --wait` reports a setting that
+/// the kernel rejects. `plain` is the config without the rejected settings and without swap.
 fn what_is_taken_out_goes_and_what_is_refused_is_said(
     home: &Path,
     machine: &mut Machine,
@@ -126,7 +129,7 @@ fn what_is_taken_out_goes_and_what_is_refused_is_said(
     );
     let status = machinectl(home, &["status", "-n", node], 60)?;
     ensure!(
-        status.contains("next boot: machine.sysctls: vm.swappiness"),
+        status.contains("next boot: machine.sysctls: sysctl vm.swappiness"),
         "{status}"
     );
     let ruled = "until nft list tables | grep -q kube-proxy; do sleep 2; done";
@@ -136,14 +139,15 @@ fn what_is_taken_out_goes_and_what_is_refused_is_said(
     let refused = machinectl_fails(home, &again, 900)?;
     let said = &refused.stderr;
     ensure!(
-        said.contains("kernel-refused vm.swappiness: `500` is refused"),
+        said.contains("kernel-refused vm.swappiness: the kernel rejected the value `500`"),
         "{said}"
     );
     ensure!(refused.code == 1, "exit code {}", refused.code);
     Ok(())
 }
 
-/// kubelet refuses to start with this over what it remembers of before.
+/// Stages the static CPU manager policy for the next boot. The kubelet refuses to start with it
+/// while the state file of the previous policy exists.
 fn processors_for_pods_alone_from_the_next_boot_on(
     home: &Path,
     node: &str,
@@ -160,7 +164,8 @@ fn processors_for_pods_alone_from_the_next_boot_on(
 }
 
 fn strangers_are_refused(home: &Path, node: &str) -> anyhow::Result<()> {
-    // Another cluster's administrator: right in every way but the authority.
+    // Another cluster's administrator, whose certificate is valid except that it is from another
+    // CA.
     let other = home.join("other");
     std::fs::create_dir_all(&other)?;
     let words = ["--name", "other", "--endpoint", "192.0.2.1:6443"];
@@ -173,10 +178,10 @@ fn strangers_are_refused(home: &Path, node: &str) -> anyhow::Result<()> {
     let refused = machinectl_fails(&other, &["apply-config", "-n", node, "-f", &config], 60)?;
     ensure!(
         refused.stderr.contains("certificate"),
-        "unclear: {}",
+        "the error does not mention the certificate: {}",
         refused.stderr
     );
-    // A code is of no use where certificates prove both ends.
+    // An enrollment code does not work on a machine that authenticates with certificates.
     let code = "AAAAA-AAAAA-AAAAA-AAAAA";
     machinectl_fails(
         &other,
@@ -191,7 +196,7 @@ fn every_problem_is_named(home: &Path, node: &str, config: &str) -> anyhow::Resu
     let bad = text
         .replace("hostname: cp1", "hostname: CP_1\n  hostnam: cp1")
         .replace("kubernetesVersion: v1.", "kubernetesVersion: v1.99");
-    ensure!(bad != text, "the config has changed its shape");
+    ensure!(bad != text, "cannot patch the generated config, because its layout has changed");
     let path = home.join("bad.yaml");
     put(&path, &bad)?;
     let path = path.display().to_string();
@@ -204,7 +209,7 @@ fn every_problem_is_named(home: &Path, node: &str, config: &str) -> anyhow::Resu
     ] {
         ensure!(
             refused.stderr.contains(words),
-            "{words} is not named: {}",
+            "the error does not mention {words}: {}",
             refused.stderr
         );
     }
@@ -254,8 +259,8 @@ fn workloads_run(home: &Path, kubeconfig: &Path) -> anyhow::Result<()> {
         &["rollout", "status", "statefulset/db", "--timeout=0"],
         400,
     )?;
-    // A container runs before its program has written anything.
-    let wrote = Deadline::new(60, "what db-0 writes to be in its log");
+    // A container is running before its process has written any output.
+    let wrote = Deadline::new(60, "db-0 to write to its log");
     let said = loop {
         let said = kubectl(kubeconfig, &["logs", "db-0"], 60)?;
         if said.contains("it runs") {
@@ -263,13 +268,14 @@ fn workloads_run(home: &Path, kubeconfig: &Path) -> anyhow::Result<()> {
         }
         wrote.left()?;
     };
-    // By the cluster's own names, as every workload looks for another, from its first moment on.
+    // Cluster DNS must work from the moment a pod starts, because workloads use it to find each
+    // other.
     ensure!(
         said.starts_with("10.96.0.1 "),
-        "the API server's name leads to {said:?}"
+        "the API server's DNS name resolves to {said:?}"
     );
     let host = kubectl(kubeconfig, &["exec", "db-0", "--", "/usr/bin/hostname"], 60)?;
-    ensure!(host.trim() == "db-0", "exec says {host:?}");
+    ensure!(host.trim() == "db-0", "kubectl exec printed the hostname {host:?}");
     let limit = "/sys/fs/cgroup/memory.swap.max";
     let limit = kubectl(
         kubeconfig,
@@ -279,7 +285,7 @@ fn workloads_run(home: &Path, kubeconfig: &Path) -> anyhow::Result<()> {
     let bytes = limit.trim().parse::<u64>();
     ensure!(
         bytes.is_ok_and(|bytes| bytes > 0),
-        "a pod that asks for memory may swap {limit:?}"
+        "a pod with a memory request has the swap limit {limit:?}"
     );
     Ok(())
 }
